@@ -22,7 +22,8 @@ mod token_expiry;
 
 pub use recovery::Recovery;
 
-use futures_util::future::join_all;
+use claim::Claim;
+use futures_util::future::{join, join_all};
 use idempotency::outcome_of_retry;
 use meridian_api::backend::BackendError;
 use meridian_api::transactions::transact::{
@@ -164,16 +165,16 @@ impl Coordinator {
     async fn run_transaction(
         &self,
         writes: Vec<TransactWrite>,
-        token: Option<Token>,
+        claim: Option<&Claim>,
     ) -> Result<TransactWriteOutcome, BackendError> {
         let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
-        self.across_moves(&tables, || self.attempt_transaction(&writes, token.clone())).await
+        self.across_moves(&tables, || self.attempt_transaction(&writes, claim)).await
     }
 
     async fn attempt_transaction(
         &self,
         writes: &[TransactWrite],
-        token: Option<Token>,
+        claim: Option<&Claim>,
     ) -> Result<TransactWriteOutcome, Failure> {
         let count = writes.len();
         let (mut parts, mut home) = (Parts::new(), None);
@@ -184,16 +185,22 @@ impl Coordinator {
             parts.entry(place).or_default().push((number, one.write.clone()));
         }
         let home = home.ok_or(BackendError::Internal)?;
-        if let Some(token) = &token
-            && let Some(outcome) = self.recall(token, &parts).await?
-        {
-            return Ok(outcome);
+        if let Some(claim) = claim {
+            let (recalled, is_reused) =
+                join(self.recall(&claim.token, &parts), claim.is_reused_across_split(self)).await;
+            if let Some(outcome) = recalled? {
+                return Ok(outcome);
+            }
+            if is_reused? {
+                return Ok(TransactWriteOutcome::OtherParameters);
+            }
         }
+        let token = claim.map(|claim| claim.token.clone());
         let began_ms = self.options.clock.now_ms();
         let head = TransactRef { id: random_id(), home, began_ms };
         let records_token = self.feature_level().allows(Feature::TokenRecords);
         let deadline = rt::now() + TIMEOUT;
-        let transaction = Transaction { node: self, head, count, records_token, deadline };
+        let transaction = Transaction { node: self, claim, head, count, records_token, deadline };
         if parts.len() == 1 {
             return transaction.single(parts, token).await;
         }
@@ -204,6 +211,7 @@ impl Coordinator {
 /// A transaction that this node coordinates.
 struct Transaction<'n> {
     node: &'n Coordinator,
+    claim: Option<&'n Claim>,
     head: TransactRef,
     /// How many actions it has.
     count: usize,
@@ -213,6 +221,13 @@ struct Transaction<'n> {
 }
 
 impl Transaction<'_> {
+    /// Runs alongside the step that commits, so that it adds no round.
+    async fn store_claim(&self) {
+        if let Some(claim) = self.claim {
+            claim.store(self.node, self.head.home).await;
+        }
+    }
+
     /// All actions are on one partition.
     async fn single(
         self,
@@ -225,7 +240,8 @@ impl Transaction<'_> {
             Some(token) if self.records_token => Transact::SingleRecorded(self.head, token, writes),
             token => Transact::Single(self.head, token, writes),
         };
-        match transact_at(self.node, place, step).await? {
+        let (answer, ()) = join(transact_at(self.node, place, step), self.store_claim()).await;
+        match answer? {
             TransactAnswer::Done(done) => Ok(TransactWriteOutcome::Done(done)),
             TransactAnswer::Blamed(blames) => {
                 Ok(TransactWriteOutcome::Cancelled(blames.into_iter().map(reason).collect()))
@@ -249,6 +265,17 @@ impl Transaction<'_> {
             }
         };
         rt::intercept(rt::Point::Progress("transaction prepared")).await;
+        join(self.commit(places, token, done, held_ms), self.store_claim()).await.0
+    }
+
+    /// Decides and resolves a transaction that every partition has prepared.
+    async fn commit(
+        &self,
+        places: Vec<Place>,
+        token: Option<Token>,
+        done: Vec<Done>,
+        held_ms: u64,
+    ) -> Result<TransactWriteOutcome, Failure> {
         let commit = Transact::Commit(self.head, token, places.clone(), held_ms);
         let (decision, if_aborted) = match self.decide(commit).await {
             // An earlier copy of the commit may still arrive, so only a recorded abort rules it out.

@@ -56,6 +56,6 @@ impl Coordinator {
 }
 
 /// Whatever became of a step here, this attempt has not written anything.
-fn not_applied(error: ItemError) -> Failure {
+pub(super) fn not_applied(error: ItemError) -> Failure {
     if error == ItemError::Unknown { ItemError::Unavailable.into() } else { error.into() }
 }

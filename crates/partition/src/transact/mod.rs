@@ -19,6 +19,7 @@
 //! Tested by `transact/tests.rs`.
 
 pub(crate) mod codec;
+mod reuse;
 #[cfg(test)]
 mod tests;
 

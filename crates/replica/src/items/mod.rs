@@ -41,7 +41,7 @@ use meridian_api::fencing::{self, Hold};
 use meridian_api::timing::{self, Part};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
-use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
+use meridian_base::{Clock, GroupId, NodeId, PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_derive::ThreadSafe;
@@ -71,6 +71,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(80);
 #[derive(ThreadSafe)]
 pub struct Items {
     node: NodeId,
+    clock: Arc<dyn Clock>,
     hosting: Arc<Hosting>,
     peers: Peers,
     control: ControlClient,
@@ -114,6 +115,7 @@ impl Items {
         let (hints, written) = (Mutex::default(), Mutex::default());
         Items {
             node: options.node,
+            clock: Arc::clone(&options.clock),
             notices: Arc::new(NoticeStore::new(options.region.clone(), control.watch_global())),
             hosting,
             peers,

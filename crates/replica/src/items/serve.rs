@@ -1,6 +1,7 @@
 //! Serves item requests on the replicas of this node, including those that other nodes send.
 
 use crate::admission::{Class, NO_TABLE, Overloaded, Permit};
+use crate::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
 use crate::items::{Items, on_replica, tokens_of};
 use crate::messages::items::{
     Destination, ItemAnswer, ItemRequest, decode_request, encode_answer_after, split_tokens,
@@ -15,6 +16,7 @@ use meridian_api::fencing::{self, Hold};
 use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::{PartitionId, Position, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_partition::vectors::SearchRequest;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -188,7 +190,7 @@ impl Items {
         };
         if let ItemRequest::Token(used) = request {
             leads()?;
-            return Ok(ItemAnswer::Token(self.tokens.note(hosted.spec.partition, used)));
+            return Box::pin(self.note_token(hosted, used)).await.map(ItemAnswer::Token);
         }
         if let ItemRequest::Lease(lease) = request {
             leads()?;
@@ -206,6 +208,21 @@ impl Items {
             Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted)),
             answer => answer,
         }
+    }
+
+    async fn note_token(
+        &self,
+        hosted: &HostedPartition,
+        used: &TokenUse,
+    ) -> Result<TokenAnswer, Refused> {
+        let has_claims = self.control.global_state().feature_level().allows(Feature::DurableTokens);
+        if has_claims
+            && used.phase == TokenPhase::Begins
+            && hosted.is_token_reused(&used.token, self.clock.now_ms()).await?
+        {
+            return Ok(TokenAnswer::OtherParameters);
+        }
+        Ok(self.tokens.note(hosted.spec.partition, used))
     }
 
     async fn search_here(

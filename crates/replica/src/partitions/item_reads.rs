@@ -10,6 +10,7 @@ use crate::partitions::vector_caches::Source;
 use crate::refused::Refused;
 use meridian_model::Key;
 use meridian_partition::read::Stamped;
+use meridian_partition::transact::Token;
 use meridian_partition::{Get, GetOutcome, Page, PageRequest, PartitionError, read};
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -73,6 +74,24 @@ impl HostedPartition {
             self.check_view(confirmed).map(|()| view)
         };
         self.range_reads.page(&self.admission, open, &self.spec, request).await
+    }
+
+    /// Whether this leader has stored a token with other parameters. Only a new leader waits for a quorum, so one that
+    /// has been deposed without knowing it misses the claims of its successor.
+    pub(crate) async fn is_token_reused(
+        &self,
+        token: &Token,
+        now_ms: u64,
+    ) -> Result<bool, Refused> {
+        if self.group.last_applied().map(|(term, _)| term) != self.group.leading() {
+            self.barrier.pass().await?;
+        }
+        if self.replica.marks().seal.is_some() {
+            return Err(Refused::Elsewhere);
+        }
+        self.replica.check_access()?;
+        let is_reused = token.is_reused(self.engine.as_ref(), self.spec.partition, now_ms);
+        is_reused.map_err(|e| broken(&e))
     }
 
     pub(crate) fn vector_source(&self) -> Source {

@@ -12,21 +12,24 @@ use serde_json::json;
 
 const TABLE: &str = "accounts";
 
-fn increment(key: &str) -> Request {
-    transaction("once", [json!({"Update": add(TABLE, key)})])
+/// They hash to the home of their transaction and to other partitions.
+const TOKENS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
+
+fn increment(token: &str, key: &str) -> Request {
+    transaction(token, [json!({"Update": add(TABLE, key)})])
 }
 
 /// The keys cover every partition.
-async fn assert_reuse_is_refused(node: &Node) {
+async fn assert_reuse_is_refused(node: &Node, token: &str) {
     for key in (0..16).map(|number| format!("other-{number}")) {
-        answered(async || match send_to(node, &increment(&key)).await {
+        answered(async || match send_to(node, &increment(token, &key)).await {
             Err(ApiError::IdempotentParameterMismatch(_)) => Ok(()),
             Ok(_) => panic!("the token was used again for {key}"),
             Err(error) => Err(error),
         })
         .await;
     }
-    answered(async || send_to(node, &increment("first")).await).await;
+    answered(async || send_to(node, &increment(token, "first")).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,14 +41,21 @@ async fn reuse_of_a_token_is_detected_after_a_restart_and_a_split() {
         || node.table(TABLE).is_some(),
     )
     .await;
-    answered(async || send_to(node, &increment("first")).await).await;
+    for token in TOKENS {
+        answered(async || send_to(node, &increment(token, "first")).await).await;
+    }
     region.stop_nodes().await;
     for id in 1..=3 {
         region.start_node(id).await;
     }
     region.is_ready().await;
-    assert_reuse_is_refused(region.node(1)).await;
+    // A retry renews its claim, so each token is checked only once.
+    for token in &TOKENS[..3] {
+        assert_reuse_is_refused(region.node(1), token).await;
+    }
     split_all(region.node(1), TABLE).await;
-    assert_reuse_is_refused(region.node(1)).await;
+    for token in &TOKENS[3..] {
+        assert_reuse_is_refused(region.node(1), token).await;
+    }
     region.stop().await;
 }

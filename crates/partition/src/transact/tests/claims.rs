@@ -1,7 +1,10 @@
 //! The claims of tokens.
 
 use super::*;
+use crate::testing::spec_in;
 use TransactAnswer::{Noted, OtherParameters};
+use meridian_storage::{Engine, MemoryEngine};
+use std::sync::Arc;
 
 fn claim(leader: &mut Leader, id: u128, fingerprint: u64) -> TransactAnswer {
     step(leader, Transact::Claim(TransactId(id), token("t", fingerprint).unwrap()))
@@ -34,5 +37,23 @@ fn only_the_claim_of_a_sole_attempt_is_released() {
     for id in [2, 3] {
         step(&mut leader, Transact::Release(TransactId(id)));
         assert_eq!(claim(&mut leader, 4, 7), OtherParameters);
+    }
+}
+
+#[test]
+fn the_applied_state_shows_the_reuse_of_a_claimed_or_decided_token() {
+    let claim = Transact::Claim(TransactId(1), token("t", 7).unwrap());
+    for first in [claim, Transact::Single(head(1), token("t", 7), vec![put(1, "a")])] {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let mut leader = Leader::on(Arc::clone(&engine), spec_in(1));
+        step(&mut leader, first);
+        let is_reused = |name: &str, fingerprint: u64, later_ms: u64| {
+            let (used, now_ms) = (token(name, fingerprint).unwrap(), leader.now_ms + later_ms);
+            used.is_reused(engine.as_ref(), PartitionId(16), now_ms).unwrap()
+        };
+        assert!(is_reused("t", 8, 0));
+        assert!(!is_reused("t", 7, 0));
+        assert!(!is_reused("u", 8, 0));
+        assert!(!is_reused("t", 8, KEPT_MS + 1));
     }
 }
