@@ -185,6 +185,8 @@ struct Region {
     report: Option<(Duration, ProbeHealth)>,
     /// Rebuilt, and not returned since.
     is_rebuilt: bool,
+    /// It was silent, and has not yet reported that it has what the other regions wrote meanwhile.
+    is_catching_up: bool,
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
     /// Set while its only node may be restarting: for how long it may be silent.
@@ -251,6 +253,7 @@ impl RegionSelector {
         let pause = region.last_ok.map_or(Duration::MAX, |last| sent.saturating_sub(last));
         if pause >= leave_after {
             region.healthy_since = Some(sent);
+            region.is_catching_up = region.last_ok.is_some();
         }
         region.last_ok = region.last_ok.max(Some(sent));
     }

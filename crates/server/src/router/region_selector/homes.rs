@@ -20,12 +20,14 @@ impl RegionSelector {
     }
 
     /// A region that was evacuated to `serving` comes first, because it has the latest writes of the tables that it kept.
+    /// One that was silent comes last until it has caught up, so that the return to it loses no more than a failover.
     pub fn homes(&self, serving: usize, now: Duration) -> Vec<usize> {
         let others = (0..self.regions.len()).filter(|at| *at != serving);
         let mut homes: Vec<_> = others.filter(|at| self.serves_own_tables(*at, now)).collect();
         homes.sort_by_key(|at| {
             let was_left_for_serving = self.evacuation_target(*at) == Some(serving);
-            (!was_left_for_serving, !self.is_open(*at), self.regions[*at].number)
+            let region = &self.regions[*at];
+            (region.is_catching_up, !was_left_for_serving, !self.is_open(*at), region.number)
         });
         homes
     }

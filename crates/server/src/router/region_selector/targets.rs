@@ -18,9 +18,13 @@ const READ_SHARE_LAG_MS_MAX: u64 = 2_000;
 impl RegionSelector {
     /// A ready node of `region` has reported `health` in response to a probe that was sent at `sent`.
     pub fn reported(&mut self, region: usize, sent: Duration, health: ProbeHealth) {
+        let responds = |name: &str| self.position(name).is_some_and(|at| self.responds(at, sent));
+        let is_behind = health.lag_ms.is_empty()
+            || health.lag_ms.iter().any(|(name, ms)| *ms >= TARGET_LAG_MS_MAX && responds(name));
         if let Some(region) = self.regions.get_mut(region)
             && region.report.as_ref().is_none_or(|(known, _)| *known <= sent)
         {
+            region.is_catching_up &= is_behind;
             region.report = Some((sent, health));
         }
     }

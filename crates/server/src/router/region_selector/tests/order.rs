@@ -314,3 +314,24 @@ fn the_removal_of_a_region_ends_the_preference_for_its_target() {
         .unwrap();
     assert_eq!(s.follow(&cluster).choice.wanted_handover(ms(5_600)), Some((1, 0)));
 }
+
+#[test]
+fn a_region_that_was_silent_serves_missing_tables_again_only_when_it_has_caught_up() {
+    let mut s = Script::settled(true);
+    let homes = |s: &Script| s.choice.homes(0, ms(s.now));
+    assert_eq!(homes(&s), [1, 2]);
+    s.run(60_000, "ac");
+    assert_eq!(homes(&s), [2]);
+
+    s.report(1).lag_ms.insert("c".to_owned(), 60_000);
+    s.run(65_000, "abc");
+    assert_eq!(homes(&s), [2, 1]);
+    s.report(1).lag_ms.insert("c".to_owned(), 100);
+    s.run(65_500, "abc");
+    assert_eq!(homes(&s), [1, 2]);
+
+    // Lag alone moves nothing.
+    s.report(1).lag_ms.insert("c".to_owned(), 60_000);
+    s.run(66_000, "abc");
+    assert_eq!(homes(&s), [1, 2]);
+}
