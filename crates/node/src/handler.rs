@@ -215,6 +215,9 @@ impl PeerHandler {
             ControlRequest::RegionHealth => {
                 Ok(ControlAnswer::RegionHealth(region_health(self).map(Box::new)))
             }
+            ControlRequest::HasIdentityKey => {
+                Ok(ControlAnswer::HasIdentityKey(self.identities.has_identity_key()))
+            }
             ControlRequest::Version => Ok(ControlAnswer::Version(upgrade::own_version())),
             ControlRequest::StoreFeatureLevel(level) => {
                 store_feature_level(self, level).map(|()| ControlAnswer::Done)

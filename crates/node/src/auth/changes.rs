@@ -228,20 +228,17 @@ impl Authentication {
         }
     }
 
-    /// Replaces an identity key that this node cannot decrypt.
+    /// Replaces an identity key that no node can decrypt.
     async fn reset_keys(&self) -> Result<KeysReset, AdminError> {
         let allowed = self.feature_level().require(Feature::IdentityReset);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         let state = self.control.global_state();
         let identities = state.identities();
-        let Some(from) = identities.identity_key().filter(|_| self.keys.open(identities).is_err())
-        else {
-            return Err(AdminError::Refused(format!(
-                "nothing was reset, because node {} can use the cluster's access keys; remove a key with \
-                 `meridian admin key remove`",
-                self.id()
-            )));
+        let Some(from) = identities.identity_key() else {
+            let text = "nothing was reset, because the cluster has no access keys";
+            return Err(AdminError::Refused(text.to_owned()));
         };
+        self.confirm_key_loss(&state).await?;
         let reset =
             Change::Reset { from: from.clone(), to: self.keys.wrap(&IdentityKey::random()) };
         refused(self.control.global(&Command::ChangeIdentities(reset)).await)?;

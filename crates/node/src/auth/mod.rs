@@ -4,3 +4,4 @@ mod bulk_puts;
 pub mod changes;
 pub(crate) mod identities;
 pub(crate) mod known_keys;
+mod reset;

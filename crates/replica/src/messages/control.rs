@@ -111,6 +111,8 @@ pub enum ControlRequest {
     Health(Box<NodeReport>),
     /// Requests the health of the receiver's region. From peer protocol 5 on.
     RegionHealth,
+    /// Asks whether the receiver can decrypt the access keys. Requires `Feature::IdentityReset`.
+    HasIdentityKey,
     /// Requests the node's version. From peer protocol 4 on.
     Version,
     /// Makes the node refuse versions that do not support this level. From peer protocol 4 on.
@@ -394,6 +396,7 @@ pub enum ControlAnswer {
     },
     /// To `RegionHealth`; none if the node cannot speak for its region.
     RegionHealth(Option<Box<RegionHealth>>),
+    HasIdentityKey(bool),
     /// To `Version`.
     Version(NodeVersion),
     /// To `Return`.

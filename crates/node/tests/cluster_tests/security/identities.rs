@@ -113,3 +113,33 @@ async fn a_reset_replaces_only_access_keys_that_cannot_be_decrypted() {
     assert!(matches!(change(node, IdentityCall::ResetKeys).await, Err(AdminError::Refused(_))));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_is_refused_while_another_node_has_the_identity_key() {
+    let (cluster, source) = (Cluster::start(2).await, Cluster::start(1).await);
+    let add = Change::Add { holder: alice(), admin: BTreeSet::new() };
+    let state = || source.node(1).control.global_state();
+    eventually("there is an identity key", async || {
+        let _ = change(source.node(1), IdentityCall::Change(add.clone())).await;
+        state().identities().identity_key().is_some()
+    })
+    .await;
+    // A leader with the key would rewrap it for the other node.
+    let leads = cluster.node(1).hosting.global().is_some_and(|group| group.leading().is_some());
+    let regions = if leads { [1, 2] } else { [2, 1] };
+    let [asked, holder] = regions.map(|region| cluster.node(region));
+    // A node keeps a key that it has opened, whatever wraps it later.
+    assert!(holder.identities.keys.open(state().identities()).is_ok());
+    let lost = MasterKey::derived("a lost", "secret").wrap(&DataKey::new(1, [1; 32]), [0; 12]);
+    let begin = Command::ChangeIdentities(Change::Begin { identity_key: Sealed(lost) });
+    let _ = answered(async || asked.control.global(&begin).await).await;
+
+    eventually("the reset is refused", async || {
+        let reset = change(asked, IdentityCall::ResetKeys).await;
+        assert!(reset.is_err(), "{reset:?}");
+        matches!(reset, Err(AdminError::Refused(why)) if why.contains("can use"))
+    })
+    .await;
+    source.stop().await;
+    cluster.stop().await;
+}
