@@ -32,6 +32,9 @@ pub const SECRET_HEADER: &str = "x-meridian-secret";
 /// and responds with the status 428 and a nonce in the same header. Releases before 0.5.0 ignore it.
 pub const NONCE_HEADER: &str = "x-meridian-nonce";
 pub const NONCE_REQUEST: &str = "request";
+/// A node that requires no nonces offers this value when it refuses the nonce of another process, because a proxy may
+/// send each request to a different node.
+pub const NONCE_WAIVER: &str = "none";
 
 /// Why an admin call has no result.
 #[derive(Debug, thiserror::Error)]
@@ -154,13 +157,20 @@ impl AdminClient {
             return self.exchange(method, path, body, None, time).await;
         }
         let began = Instant::now();
-        let first =
+        let mut response =
             self.exchange(method.clone(), path, body.clone(), Some(NONCE_REQUEST), time).await?;
-        let nonce = first.headers().get(NONCE_HEADER).and_then(|nonce| nonce.to_str().ok());
-        if nonce.is_none() || first.status() != StatusCode::PRECONDITION_REQUIRED {
-            return Ok(first);
+        // The first status comes with a nonce, the second with a waiver. Neither request was executed.
+        for status in [StatusCode::PRECONDITION_REQUIRED, StatusCode::FORBIDDEN] {
+            let offer =
+                response.headers().get(NONCE_HEADER).filter(|_| response.status() == status);
+            let Some(nonce) = offer.and_then(|it| it.to_str().ok()).map(str::to_owned) else {
+                break;
+            };
+            let time = time.saturating_sub(began.elapsed());
+            response =
+                self.exchange(method.clone(), path, body.clone(), Some(&nonce), time).await?;
         }
-        self.exchange(method, path, body, nonce, time.saturating_sub(began.elapsed())).await
+        Ok(response)
     }
 
     async fn exchange(

@@ -4,6 +4,7 @@
 //!
 //! - A nonce is accepted once, and only by the process that issued it.
 //! - Only a call with a valid signature gets or spends a nonce.
+//! - A spent nonce never gets a waiver from its process, because the client would then repeat an executed call.
 //!
 //! Tested by `admin/tests.rs`.
 
@@ -12,7 +13,7 @@ use crate::credentials::presented;
 use crate::listener::HttpResponse;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
-use meridian_admin::client::{NONCE_HEADER, NONCE_REQUEST};
+use meridian_admin::client::{NONCE_HEADER, NONCE_REQUEST, NONCE_WAIVER};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
@@ -22,10 +23,18 @@ const NONCES_MAX: usize = 4096;
 /// Whether a call without TLS needs a nonce.
 pub type NonceRule = Arc<dyn Fn() -> bool + Send + Sync>;
 
-#[derive(Default)]
 pub(super) struct Nonces {
     pub(super) rule: Option<NonceRule>,
+    /// The beginning of every nonce of this process.
+    prefix: String,
     unspent: Mutex<VecDeque<HeaderValue>>,
+}
+
+impl Default for Nonces {
+    fn default() -> Self {
+        let prefix = format!("{:016x}", rand::random::<u64>());
+        Nonces { rule: None, prefix, unspent: Mutex::default() }
+    }
 }
 
 impl Nonces {
@@ -34,28 +43,33 @@ impl Nonces {
         // An eavesdropper can add a header that the signature does not cover.
         let is_signed = presented(head)
             .is_ok_and(|it| it.signed_headers.iter().any(|name| name == NONCE_HEADER));
+        let is_required = self.rule.as_ref().is_some_and(|rule| rule());
+        let mut is_waived = false;
         let text = match head.headers.get(NONCE_HEADER).filter(|_| is_signed) {
             Some(nonce) if nonce == NONCE_REQUEST => return Some(self.issue()),
             Some(nonce) if self.spend(nonce) => return None,
-            Some(_) => {
+            Some(nonce) if nonce == NONCE_WAIVER && !is_required => return None,
+            Some(nonce) => {
+                is_waived = !is_required && !nonce.as_bytes().starts_with(self.prefix.as_bytes());
                 "the nonce of this call is spent, or another process issued it; repeat the command with the \
                  address of a single node"
             }
-            None if is_encrypted
-                || !self.rule.as_ref().is_some_and(|is_required| is_required()) =>
-            {
-                return None;
-            }
+            None if is_encrypted || !is_required => return None,
             None => {
                 "a signed admin call without TLS needs a nonce; use `meridian` 0.5.0 or later, connect with TLS, \
                  or set `require_admin_nonces = false`"
             }
         };
-        Some(error(StatusCode::FORBIDDEN, text))
+        let mut response = error(StatusCode::FORBIDDEN, text);
+        if is_waived {
+            response.headers_mut().insert(NONCE_HEADER, HeaderValue::from_static(NONCE_WAIVER));
+        }
+        Some(response)
     }
 
     fn issue(&self) -> HttpResponse {
-        let nonce = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>()));
+        let nonce =
+            HeaderValue::try_from(format!("{}{:032x}", self.prefix, rand::random::<u128>()));
         let nonce = nonce.expect("hexadecimal digits are a valid header");
         let mut unspent = self.unspent.lock().expect("no holder panics");
         if unspent.len() >= NONCES_MAX {
