@@ -28,7 +28,7 @@ use crate::tables::pending_changes::{self, Underway};
 use crate::tables::settings;
 
 /// The key that the service manages for an account.
-const OWN_KEY: &str = "alias/aws/dynamodb";
+pub const OWN_KEY: &str = "alias/aws/dynamodb";
 
 /// Answers with one member that describes a table.
 pub fn answer(

@@ -8,7 +8,7 @@ use meridian_wire::ApiError;
 
 use crate::backend::Backend;
 use crate::errors::invalid;
-use crate::tables::describe::encryption_key;
+use crate::tables::describe::{OWN_KEY, encryption_key};
 
 /// Refuses a key that is none of the named keys, and marks one that is as required. Without named keys any is
 /// accepted, unless the node requires named keys, or the key comes from a table that required it.
@@ -39,13 +39,25 @@ pub fn choose(
     Ok(())
 }
 
-/// The same for a table that is to be made.
+/// Replaces the id that `DescribeTable` shows for the service's own key, which `choose` would refuse, with its alias.
+fn resolve_own_key(backend: &dyn Backend, region: &str, key: &mut Option<String>) {
+    if let Some(key) = key
+        && (backend.requires_named_keys() || !backend.key_names().is_empty())
+        && key_name::name(key) == key_name::name(&encryption_key(region, None))
+    {
+        OWN_KEY.clone_into(key);
+    }
+}
+
+/// Like `choose`, for a table that is to be made.
 pub fn choose_for(
     backend: &dyn Backend,
     region: &str,
     table: &mut TableDefinition,
 ) -> Result<(), ApiError> {
-    table.encryption.as_mut().map_or(Ok(()), |asked| choose(backend, region, &mut asked.key))
+    let Some(asked) = &mut table.encryption else { return Ok(()) };
+    resolve_own_key(backend, region, &mut asked.key);
+    choose(backend, region, &mut asked.key)
 }
 
 /// The same for a table that has a key. The service's own key is stored as none, which ends those of replicas too.
@@ -54,6 +66,7 @@ pub fn choose_instead(
     region: &str,
     key: &mut Option<String>,
 ) -> Result<(), ApiError> {
+    resolve_own_key(backend, region, key);
     key.take_if(|key| key_name::name(key).is_none() && !backend.key_names().is_empty());
     choose(backend, region, key)?;
     // Such a node would keep its replicas under the previous key.

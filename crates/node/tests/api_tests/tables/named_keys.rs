@@ -89,7 +89,11 @@ async fn a_new_cluster_without_named_keys_accepts_only_the_managed_key() {
         (options.region, options.require_named_keys) = (REGIONS[0].to_owned(), None);
     });
     let served = Served { cluster: cluster.await };
-    only_with(&served, "alias/aws/dynamodb", Operation::CreateTable, &table("managed")).await;
+    let made =
+        only_with(&served, "alias/aws/dynamodb", Operation::CreateTable, &table("managed")).await;
+    let shown = made["TableDescription"]["SSEDescription"]["KMSMasterKeyArn"].as_str().unwrap();
+    only_with(&served, shown, Operation::CreateTable, &table("same")).await;
+    assert_eq!(stored(&served, 0, "same").await, "alias/aws/dynamodb");
     let update = format!(r#"{{"TableName":"managed","SSESpecification":{SSE}}}"#);
     let refused = ask(&served, Operation::UpdateTable, &update).await.unwrap_err();
     assert!(refused.message().unwrap().contains("Key 'KEY' does not exist"));
