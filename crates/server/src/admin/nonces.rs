@@ -6,7 +6,7 @@
 //! - Only a call with a valid signature gets or spends a nonce.
 //! - A spent nonce never gets a waiver from its process, because the client would then repeat an executed call.
 //!
-//! Tested by `admin/tests.rs`.
+//! Tested by `admin/tests/replays.rs`.
 
 use super::error;
 use crate::credentials::presented;
