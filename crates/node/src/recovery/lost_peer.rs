@@ -5,7 +5,7 @@
 //!
 //! - The peer's incarnation is superseded durably before any log changes, and only if one will.
 //! - Two survivors supersede each other in their first handshake, and both stop. Only an explicit declaration lets one
-//!   of them run again, as a new incarnation.
+//!   of them run again, as a new incarnation. If both make it, they stop again.
 //! - Voters are read from each replica. The catalog, which may lag, provides only floors and names.
 //!
 //! Tested by `cluster_tests/recovery/offline.rs`.
@@ -108,14 +108,12 @@ impl StoppedNode {
                 ));
             }
             *latest.entry(own.0).or_default() += 1;
-        }
-        if is_reinstated || !changes.is_empty() {
+            // Beyond the incarnation that the same command would give the peer.
+            *latest.entry(peer.0).or_default() += 2;
+            identity.reclaim_incarnation(&latest)?;
+        } else if !changes.is_empty() {
             *latest.entry(peer.0).or_default() += 1;
-            if is_reinstated {
-                identity.reclaim_incarnation(&latest)?;
-            } else {
-                identity.store_incarnations(&latest)?;
-            }
+            identity.store_incarnations(&latest)?;
         }
         if !changes.is_empty() {
             log.append(changes.as_flattened()).map_err(text)?;

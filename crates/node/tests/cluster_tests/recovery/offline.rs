@@ -139,17 +139,22 @@ async fn two_survivors_stop_when_they_meet_until_one_is_chosen() {
     make_table(fleet.node(1)).await;
     fleet.stop_node(1).await;
     fleet.stop_node(2).await;
-    for (node, peer) in [(1, 2), (2, 1)] {
-        fleet.recover(node).unwrap().declare_lost_peer(NodeId(peer)).unwrap();
-        closed(&fleet.data(node)).await;
+    // Choosing both is the same mistake as making both survivors.
+    for is_chosen in [false, true] {
+        for (node, peer) in [(1, 2), (2, 1)] {
+            let takeover = fleet.recover(node).unwrap().discard_peer_writes(NodeId(peer));
+            assert_eq!(takeover.unwrap().is_reinstated, is_chosen);
+            closed(&fleet.data(node)).await;
+        }
+        fleet.start(1, &[]).await;
+        fleet.is_ready().await;
+        put(fleet.node(1), "k", "kept").await;
+        let Err(refusal) = fleet.try_start(2, |_| ()).await else { panic!("node 2 has started") };
+        assert!(refusal.to_string().contains("keep both directories"), "{refusal}");
+        assert!(fleet.node(1).membership.out_of_service().is_some());
+        fleet.stop_node(1).await;
+        closed(&fleet.data(2)).await;
     }
-    fleet.start(1, &[]).await;
-    fleet.is_ready().await;
-    put(fleet.node(1), "k", "kept").await;
-    let Err(refusal) = fleet.try_start(2, |_| ()).await else { panic!("node 2 has started") };
-    assert!(refusal.to_string().contains("keep both directories"), "{refusal}");
-    assert!(fleet.node(1).membership.out_of_service().is_some());
-    fleet.stop_node(1).await;
 
     assert_refused(fleet.recover(1).unwrap().declare_lost_peer(NodeId(2)), "--discard-peer-writes");
     closed(&fleet.data(1)).await;
