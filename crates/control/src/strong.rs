@@ -33,7 +33,7 @@ pub struct Strong {
     pub home: String,
     pub witness: Option<Witness>,
     /// The longest round trip between the regions, at first only from the home region. The groups derive their timeouts
-    /// from it.
+    /// from it, and reopen when it changes, so it follows only large changes.
     pub round_trip_ms: u64,
     /// The longest one from each region; empty until a region has reported a change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -149,6 +149,12 @@ pub fn voters_wanted(own: usize, others: impl IntoIterator<Item = usize>) -> usi
         _ => others.iter().sum::<usize>() - 1,
     };
     own.min(most).min(VOTERS_PER_REGION)
+}
+
+/// Whether timeouts that were derived from one of two round trips do not suit the other: the longer exceeds half the
+/// lease of the shorter, without the lease's minimum.
+pub const fn is_much_longer(round_trip_ms: u64, than_ms: u64) -> bool {
+    round_trip_ms > than_ms.saturating_mul(2).saturating_add(150)
 }
 
 /// The region that could commit a write alone, given the number of voters in each.

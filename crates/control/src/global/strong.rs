@@ -10,7 +10,9 @@
 use super::apply_tables::shared;
 use super::{CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
 use crate::feature_level::Feature;
-use crate::strong::{Phase, REGIONS, STRONG_TABLES_MAX, Strong, StrongPartition, voters_wanted};
+use crate::strong::{
+    Phase, REGIONS, STRONG_TABLES_MAX, Strong, StrongPartition, is_much_longer, voters_wanted,
+};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
@@ -282,7 +284,11 @@ impl GlobalTable {
                 };
                 let all: BTreeMap<_, _> =
                     before.statuses().map(|(name, _)| (name.to_owned(), of(name))).collect();
-                strong.round_trip_ms = all.values().copied().max().unwrap_or(*round_trip_ms);
+                let (now, longest) =
+                    (strong.round_trip_ms, all.values().copied().fold(0, u64::max));
+                if is_much_longer(longest, now) || is_much_longer(now, longest) {
+                    strong.round_trip_ms = longest;
+                }
                 strong.round_trips_ms = all;
             }
             StrongChange::Left { region } if strong.phase.is_ended() && !strong.admits(region) => {

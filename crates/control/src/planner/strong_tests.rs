@@ -300,7 +300,9 @@ fn the_timeouts_follow_the_longest_round_trip_of_any_region() {
         command(StrongChange::RoundTrip { region: REGIONS[region].to_owned(), round_trip_ms })
     };
     let mut joiner = Joiner::new();
-    for (region, reported, longest) in [(1, 300, 300), (0, 5, 300), (1, 9, 60), (2, 7, 9)] {
+    for (region, reported, longest) in
+        [(1, 300, 300), (2, 310, 300), (0, 5, 300), (2, 40, 300), (1, 9, 40)]
+    {
         joiner.global.done(report(region, reported));
         joiner.run(&Ripe::default());
         assert_eq!(joiner.local().strong().unwrap().round_trip_ms, longest);

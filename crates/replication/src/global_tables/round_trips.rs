@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, StrongChange};
+use meridian_control::strong::is_much_longer;
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,8 +23,6 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(15);
 /// The rounds that must agree on a change.
 const ROUNDS: usize = 3;
-/// Smaller differences are noise, and lie well within the shortest lease.
-const MARGIN_MS: u64 = 50;
 
 /// The round trips to the regions that responded, in ms.
 type Round = BTreeMap<String, u64>;
@@ -67,7 +66,8 @@ impl RegionTask for RoundTrips {
         self.rounds.push_front(join_all(asked).await.into_iter().flatten().collect());
         for (name, table, strong, others) in tables {
             let recorded_ms = strong.round_trip_ms_from(own);
-            let Some(round_trip_ms) = revised(recorded_ms, &others, &self.rounds) else { continue };
+            let revised = revised(recorded_ms, strong.round_trip_ms, &others, &self.rounds);
+            let Some(round_trip_ms) = revised else { continue };
             let change = StrongChange::RoundTrip { region: own.to_owned(), round_trip_ms };
             let command =
                 Command::Strong { name: name.clone(), table, since_ms: strong.since_ms, change };
@@ -83,18 +83,23 @@ impl RegionTask for RoundTrips {
     }
 }
 
-/// The longest round trip to `others`, if it is to replace the recorded one.
-fn revised(recorded_ms: u64, others: &[&String], rounds: &VecDeque<Round>) -> Option<u64> {
+/// The longest round trip to `others`, if it is to replace the recorded one. The timeouts derive from `used_ms`.
+fn revised(
+    recorded_ms: u64,
+    used_ms: u64,
+    others: &[&String],
+    rounds: &VecDeque<Round>,
+) -> Option<u64> {
     let longest = |round: &Round| others.iter().filter_map(|it| round.get(*it)).copied().max();
     let measured: Vec<u64> = rounds.iter().filter_map(longest).collect();
     let (least, most) = (*measured.iter().min()?, *measured.iter().max()?);
     let is_complete = rounds.iter().all(|round| others.iter().all(|it| round.contains_key(*it)));
     if measured.len() < ROUNDS {
         None
-    } else if least > recorded_ms * 3 / 2 + MARGIN_MS {
+    } else if is_much_longer(least, recorded_ms.min(used_ms)) {
         Some(least)
     } else {
-        (is_complete && most * 2 + MARGIN_MS < recorded_ms).then_some(most)
+        (is_complete && is_much_longer(recorded_ms, most)).then_some(most)
     }
 }
 
@@ -105,16 +110,18 @@ mod tests {
     #[test]
     fn only_a_large_and_lasting_change_is_recorded() {
         let (near, far) = ("near".to_owned(), "far".to_owned());
-        let after = |recorded_ms, to_far: &[Option<u64>]| {
+        let using = |used_ms, recorded_ms, to_far: &[Option<u64>]| {
             let round = |ms: &Option<u64>| {
                 ms.map(|ms| (far.clone(), ms)).into_iter().chain([(near.clone(), 10)]).collect()
             };
-            revised(recorded_ms, &[&near, &far], &to_far.iter().map(round).collect())
+            revised(recorded_ms, used_ms, &[&near, &far], &to_far.iter().map(round).collect())
         };
+        let after = |recorded_ms, to_far: &[Option<u64>]| using(recorded_ms, recorded_ms, to_far);
+        assert_eq!(using(60, 200, &[Some(280); 3]), Some(280));
         assert_eq!(after(60, &[Some(300), Some(280), Some(900)]), Some(280));
         assert_eq!(after(60, &[Some(300), Some(300)]), None);
         assert_eq!(after(60, &[Some(300), Some(70), Some(300)]), None);
-        assert_eq!(after(60, &[Some(130); 3]), None);
+        assert_eq!(after(60, &[Some(270); 3]), None);
         assert_eq!(after(300, &[Some(60), Some(70), Some(60)]), Some(70));
         assert_eq!(after(300, &[Some(60), None, Some(60)]), None);
     }

@@ -66,7 +66,7 @@ async fn the_timeouts_grow_with_the_round_trip() {
     cluster.put(1, "k", "before").await;
     let recorded_ms = || node.table("t").unwrap().strong().unwrap().round_trip_ms;
     let before_ms = recorded_ms();
-    let delay = [region_fault(FaultKind::Delay { delay_ms: 2 * before_ms + 60 }, 3)];
+    let delay = [region_fault(FaultKind::Delay { delay_ms: 2 * before_ms + 160 }, 3)];
     cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&delay));
     let mut task = RoundTrips::new(Arc::clone(&node.replication));
     eventually("it is recorded", async || task.tick(0).await.is_ok() && recorded_ms() > before_ms)
