@@ -5,17 +5,20 @@
 //! - One command cancels either, and the regions' leaders complete the cancellation.
 //! - The group that applies the command checks the point of no return: the global group for a conversion, and the
 //!   keeper's region group for a reversal.
+//! - After a cancelled reversal, a region has joined only once the leaders confirm its voters.
 //!
 //! Tested by `cluster_tests/strong/changes.rs` of `meridian-node`.
 
 use crate::context::Replication;
 use meridian_admin::backend::AdminError;
+use meridian_base::{GroupId, TableId};
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{self, StrongChange};
-use meridian_control::region::{self, StrongCommand, TableRecord};
+use meridian_control::global::{self, GlobalState, StrongChange};
+use meridian_control::region::{self, RegionState, StrongCommand, TableRecord};
 use meridian_control::strong::{Phase, Strong};
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::health::observe::{Scope, observe_region};
 
 const IS_STRONG: &str = "the table is strongly consistent; UpdateTable returns it to one region";
 const HAS_LEFT: &str =
@@ -78,6 +81,31 @@ impl Replication {
             Ok(Err(global::Refusal::Strong)) => Err(too_late(IS_STRONG)),
             done => refused(done).map(drop),
         }
+    }
+
+    /// Whether the catalog's voters of a table may be reported as joined. A reversal removes voters from the groups
+    /// but not from the catalogs, which lag after its cancellation.
+    pub(super) async fn confirms_voters(
+        &self,
+        (global, state): (&GlobalState, &RegionState),
+        table: TableId,
+    ) -> bool {
+        let Some(table) = state.table_by_id(table) else { return false };
+        // While a region is missing, the table promises nothing, and its groups may have no leaders.
+        let has_all_regions = table.global.as_ref().is_some_and(|shared| {
+            shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
+        });
+        if !has_all_regions || table.strong().is_none_or(|strong| strong.round == 0) {
+            return true;
+        }
+        let scope = Scope::Some(table.partitions.iter().copied().map(GroupId::Partition).collect());
+        let seen = observe_region(self, &scope).await;
+        table.partitions.iter().all(|id| {
+            let both = state.partitions().get(id).zip(seen.groups.get(&GroupId::Partition(*id)));
+            both.is_some_and(|(record, (_, observed))| {
+                observed.configs.len() == 1 && observed.voters().iter().eq(&record.replicas.voters)
+            })
+        })
     }
 
     async fn cancel_reversal(

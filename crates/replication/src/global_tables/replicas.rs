@@ -12,7 +12,7 @@ use crate::failover::drain_proof::frozen_partition;
 use crate::failover::takeover;
 use meridian_base::{TableId, boxed};
 use meridian_control::global::{
-    Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus,
+    Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus, StrongChange,
 };
 use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
 use meridian_control::region::{Command, RegionState, StrongCommand, TableRecord};
@@ -70,6 +70,12 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     // A replica holds its requests from its activation until the next call has proven its takeover.
     let (activations, others): (Vec<_>, Vec<_>) = steps.into_iter().partition(is_activation);
     for step in others.into_iter().chain(activations.into_iter().take(ACTIVATIONS_MAX)) {
+        if let ReplicaStep::Global(GlobalCommand::Strong { table, change, .. }) = &step
+            && matches!(change, StrongChange::Joined { .. })
+            && !node.confirms_voters((&global, &state), *table).await
+        {
+            continue;
+        }
         if takeover_of(&step, (&global, &state)).is_none() {
             carry_out(node, step, (&global, &state), term).await;
         }

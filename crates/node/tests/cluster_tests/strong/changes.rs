@@ -4,6 +4,7 @@ use super::conversion::undo;
 use super::{await_joined, await_voters, region, start, three_replicas};
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, make_table, put, region_fault, strong_get,
+    suspend_planner,
 };
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::FaultKind;
@@ -17,6 +18,7 @@ use meridian_node::admin::operations::{cancel_operation, list_operations};
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replication::global_tables::round_trips::RoundTrips;
 use std::sync::Arc;
+use std::time::Duration;
 
 async fn begin_conversion(home: &Node) {
     let ask = async || home.make_strong("t", vec![region(2), region(3)], None).await;
@@ -158,7 +160,17 @@ async fn groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_agai
     let propose =
         async || keeper.change(&resume.clone().derived_from(&keeper.control.global_state())).await;
     change(propose, || phase(keeper) == Some(Phase::Shared)).await;
+    suspend_planner(cluster.node(1), true);
     keeper.tasks.set_suspended("global tables", false);
+    eventually("the keeper has joined", async || {
+        status_in(keeper, 1) != Some(ReplicaStatus::Deleting)
+            && status_in(keeper, 2) == Some(ReplicaStatus::Active)
+    })
+    .await;
+    // The catalog of region 1 still lists the voters that the groups have dropped.
+    meridian_runtime::sleep(Duration::from_millis(300)).await;
+    assert_eq!(status_in(keeper, 1), Some(ReplicaStatus::Creating));
+    suspend_planner(cluster.node(1), false);
     await_voters(&cluster.nodes, [1, 1, 1]).await;
     await_joined(&cluster.nodes).await;
     assert_eq!(strong_get(cluster.node(3), "t", "k").await.as_deref(), Some("kept"));
