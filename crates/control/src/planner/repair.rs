@@ -104,11 +104,9 @@ impl Partition<'_> {
 
 impl Repair<'_, '_> {
     fn step(&mut self, partition: &Partition<'_>) -> Option<Step> {
-        match &partition.observed.span {
+        if partition.observed.span.is_some() && partition.observed.configs.len() > 1 {
             // The leader of a strong partition completes a joint change, as it does all transfers.
-            Some(_) if partition.observed.configs.len() > 1 => return None,
-            Some(span) if span.voters_wanted == 0 => return self.release(partition),
-            Some(_) | None => {}
+            return None;
         }
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
@@ -120,6 +118,9 @@ impl Repair<'_, '_> {
                 partition,
                 partition.voters.iter().copied().filter(is_held).collect(),
             );
+        }
+        if partition.observed.span.as_ref().is_some_and(|span| span.voters_wanted == 0) {
+            return self.release(partition);
         }
         let recorded: BTreeSet<NodeId> = partition.record.replicas.voters.iter().copied().collect();
         if recorded != partition.voters {

@@ -292,6 +292,9 @@ fn a_region_that_is_leaving_releases_a_node_that_waits_to_rejoin() {
     let record = steps(&model, &fewer);
     assert!(matches!(&record[..],
         [Step::Propose(Command::PartitionReplicas { replicas, .. })] if replicas.voters == fewer));
+    // A voter that the catalog lacks has no replica, and is never recorded.
+    let unknown = steps(&model, &[1, 2, 3, 4].map(NodeId));
+    assert!(matches!(&unknown[..], [Step::ChangeVoters { voters, .. }] if *voters == all.into()));
 }
 
 #[test]
