@@ -1,5 +1,6 @@
 //! The destinations of triggers. They record what they accept, and fail in every way that a handler can.
 
+use crate::cluster::hosts::kinesis::{Kinesis, STREAM_ARN};
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
@@ -36,6 +37,7 @@ struct Received {
 
 pub struct Handlers {
     pub is_faulty: AtomicBool,
+    pub kinesis: Arc<Kinesis>,
     journal: Arc<Journal>,
     dice: Mutex<Dice>,
     received: Mutex<BTreeMap<(&'static str, Site), Received>>,
@@ -45,6 +47,7 @@ impl Handlers {
     pub fn new(seed: u64, journal: Arc<Journal>) -> Handlers {
         Handlers {
             is_faulty: true.into(),
+            kinesis: Arc::new(Kinesis::new(seed)),
             journal,
             dice: Dice::new(seed, DICE_STREAM).into(),
             received: Mutex::default(),
@@ -57,7 +60,8 @@ impl Handlers {
             [trigger.to_owned(), failure_destination(trigger)]
                 .map(|name| (name, Destination::new(endpoint.clone(), Vec::new(), 2)))
         };
-        TRIGGERS.into_iter().flat_map(of).collect()
+        let kinesis = Destination::new(self.kinesis.clone(), vec![STREAM_ARN.to_owned()], 2);
+        TRIGGERS.into_iter().flat_map(of).chain([("kinesis".to_owned(), kinesis)]).collect()
     }
 
     pub fn values(&self, trigger: &'static str, site: Site) -> Values {

@@ -3,6 +3,7 @@
 pub mod handlers;
 pub mod host;
 pub mod interruption;
+pub mod kinesis;
 pub mod network;
 pub mod object_store;
 pub mod pipe;

@@ -1,22 +1,42 @@
-//! An object store in memory with seeded latency, which can be slow or fail.
+//! An object store in memory with seeded latency, which can be slow, fail, or lose and damage objects.
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use meridian_runtime as rt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{self as store, ObjectMeta, ObjectStore, Result};
+use object_store::{self as store, ObjectMeta, ObjectStore, ObjectStoreExt, Result};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const LATENCY_MS_MAX: u64 = 30;
 const SLOW_MS_MAX: u64 = 4_000;
 
+/// Positions are taken modulo the length of the object.
+#[derive(Debug)]
+pub enum Damage {
+    Lost,
+    Truncated(u64),
+    BitFlipped(u64),
+    /// It has the content of another object.
+    ReplacedBy(Path),
+}
+
+/// The result of an operation in memory, which never waits.
+fn at_once<T>(operation: impl Future<Output = Result<T>>) -> Option<T> {
+    tokio::task::unconstrained(operation).now_or_never().expect("memory does not wait").ok()
+}
+
 #[derive(Debug, Default)]
 pub struct SimStore {
     objects: InMemory,
+    /// The right contents of the damaged objects that have not been written or deleted since.
+    originals: Arc<Mutex<BTreeMap<Path, Bytes>>>,
     /// The number of faults that slow it down.
     pub slowdowns: AtomicU64,
     /// The number of faults that make half of all requests and responses fail.
@@ -24,6 +44,49 @@ pub struct SimStore {
 }
 
 impl SimStore {
+    /// The names of all objects. Like [`SimStore::peek`], it is exempt from latency and faults.
+    pub fn paths(&self) -> Vec<Path> {
+        at_once(self.objects.list(None).map_ok(|meta| meta.location).try_collect())
+            .unwrap_or_default()
+    }
+
+    pub fn peek(&self, path: &Path) -> Option<Bytes> {
+        at_once(async { self.objects.get(path).await?.bytes().await })
+    }
+
+    pub fn damage(&self, path: &Path, damage: &Damage) {
+        let Some(bytes) = self.peek(path) else { return };
+        let at = |number: u64| (number % bytes.len().max(1) as u64) as usize;
+        let damaged = match damage {
+            Damage::Lost => None,
+            Damage::Truncated(length) => Some(bytes.slice(..at(*length))),
+            Damage::BitFlipped(bit) => {
+                let mut flipped = bytes.to_vec();
+                if let Some(byte) = flipped.get_mut(at(bit / 8)) {
+                    *byte ^= 1 << (bit % 8);
+                }
+                Some(flipped.into())
+            }
+            Damage::ReplacedBy(other) => self.peek(other),
+        };
+        self.originals().entry(path.clone()).or_insert(bytes);
+        match damaged {
+            Some(bytes) => drop(at_once(self.objects.put(path, bytes.into()))),
+            None => at_once(self.objects.delete(path)).unwrap_or_default(),
+        }
+    }
+
+    /// Replaces an object from a copy of the store, if it is still damaged.
+    pub fn repair(&self, path: &Path) {
+        if let Some(bytes) = self.originals().remove(path) {
+            at_once(self.objects.put(path, bytes.into()));
+        }
+    }
+
+    fn originals(&self) -> MutexGuard<'_, BTreeMap<Path, Bytes>> {
+        self.originals.lock().expect("no holder panics")
+    }
+
     /// The way of a request to the store, or of its response back.
     fn transit(&self) -> impl Future<Output = Result<()>> + Send + use<> {
         let ms_max = if self.slowdowns.load(Relaxed) > 0 { SLOW_MS_MAX } else { LATENCY_MS_MAX };
@@ -67,7 +130,8 @@ impl ObjectStore for SimStore {
         options: store::PutOptions,
     ) -> Result<store::PutResult> {
         rt::intercept(rt::Point::Progress("store write")).await;
-        self.request(self.objects.put_opts(path, payload, options)).await
+        let put = self.objects.put_opts(path, payload, options);
+        self.request(put.inspect_ok(|_| drop(self.originals().remove(path)))).await
     }
 
     async fn put_multipart_opts(
@@ -87,7 +151,10 @@ impl ObjectStore for SimStore {
         &self,
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        self.stream(self.objects.delete_stream(paths))
+        let originals = Arc::clone(&self.originals);
+        let forget =
+            move |path: &Path| drop(originals.lock().expect("no holder panics").remove(path));
+        self.stream(self.objects.delete_stream(paths).inspect_ok(forget).boxed())
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

@@ -77,7 +77,7 @@ async fn write_input(world: &World, table: &str) -> Vec<String> {
     keys
 }
 
-async fn insist(
+pub(super) async fn insist(
     operator: &Session,
     client: &mut Client,
     operation: Operation,
@@ -88,6 +88,22 @@ async fn insist(
             Ok(response) => return response,
             Err(failure) => operator.wait(format!("{operation:?} {body}: {failure:?}")).await,
         }
+    }
+}
+
+/// Repeats a request until `accept` returns something. A node without a quorum describes an outdated state.
+pub(super) async fn await_response<T>(
+    operator: &Session,
+    client: &mut Client,
+    (operation, body): (Operation, Value),
+    accept: impl Fn(&Value) -> Option<T>,
+) -> T {
+    loop {
+        let response = insist(operator, client, operation, &body).await;
+        if let Some(accepted) = accept(&response) {
+            return accepted;
+        }
+        operator.wait(format!("{operation:?} {body} returns {response}")).await;
     }
 }
 
@@ -137,24 +153,30 @@ async fn start(
 }
 
 /// Returns whether the job has completed. Faults can exhaust its attempts.
-async fn await_end(
-    operator: &Session,
-    client: &mut Client,
-    (operation, body): (Operation, Value),
-) -> bool {
-    loop {
-        let response = insist(operator, client, operation, &body).await;
+async fn await_end(operator: &Session, client: &mut Client, describe: (Operation, Value)) -> bool {
+    let (kind, list, member) = match describe.0 {
+        Operation::DescribeImport => ("Import", Operation::ListImports, "ImportSummaryList"),
+        _ => ("BulkOperation", Operation::ListBulkOperations, "BulkOperationsSummaryList"),
+    };
+    let ended = |response: &Value| {
         let job =
             response.get("ImportTableDescription").unwrap_or(&response["BulkOperationDescription"]);
-        if job["EndTime"].is_number() {
-            operator
-                .world
-                .journal
-                .note(format_args!("a job has ended: {:?}", job.get("FailureCode")));
-            return job.get("FailureCode").is_none();
-        }
-        operator.wait(format!("{body} has not ended")).await;
+        job["EndTime"].is_number().then(|| job.clone())
+    };
+    let job = await_response(operator, client, describe, ended).await;
+    let journal = &operator.world.journal;
+    journal.note(format_args!("a job has ended: {:?}", job.get("FailureCode")));
+    let is_complete = job.get("FailureCode").is_none();
+    if is_complete && job["ProcessedItemCount"] != OBJECTS * ROWS_PER_OBJECT {
+        journal.violation("job-writes", format!("the count of rows is wrong in {job}"));
     }
+    let (arn, status) = (format!("{kind}Arn"), format!("{kind}Status"));
+    let is_listed = |listed: &Value| {
+        let one = listed[member].as_array()?.iter().find(|it| it[&arn] == job[&arn])?;
+        (one[&status] == job[&status]).then_some(())
+    };
+    await_response(operator, client, (list, json!({})), is_listed).await;
+    is_complete
 }
 
 async fn pause_leader(world: &World, delay: Duration, until: impl Future) {

@@ -10,18 +10,29 @@ use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
 
 const COUNT: u64 = 5;
 
 /// The key of the receipt that a transfer increments, and the values that it may end with.
 pub type Receipt = (String, RangeInclusive<i64>);
 
-fn add(key: &str, amount: i64) -> Value {
+/// The receipts of the transfers that have been acknowledged so far.
+#[derive(Clone, Default)]
+pub struct Acknowledged(Arc<Mutex<Vec<String>>>);
+
+impl Acknowledged {
+    pub fn receipts(&self) -> Vec<String> {
+        self.0.lock().expect("no holder panics").clone()
+    }
+}
+
+fn add(key: &str, amount: i64, value: u64) -> Value {
     json!({"Update": {
         "TableName": ACCOUNTS,
         "Key": tables::key(key),
-        "UpdateExpression": "ADD n :n",
-        "ExpressionAttributeValues": {":n": {"N": amount.to_string()}},
+        "UpdateExpression": "ADD n :n SET v = :v",
+        "ExpressionAttributeValues": {":n": {"N": amount.to_string()}, ":v": {"S": value.to_string()}},
     }})
 }
 
@@ -29,7 +40,7 @@ fn number(item: &Value) -> i64 {
     item["n"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-pub async fn run(mut client: Client) -> Vec<Receipt> {
+pub async fn run(mut client: Client, acknowledged: Acknowledged) -> Vec<Receipt> {
     let (mut receipts, mut committed) = (Vec::new(), Vec::new());
     while client.think(600).await {
         if client.dice.chance(300) {
@@ -39,7 +50,11 @@ pub async fn run(mut client: Client) -> Vec<Receipt> {
             // A late retry, which may find other partitions than the first attempt did.
             let _ = client.attempt(Operation::TransactWriteItems, &body).await;
         } else {
-            receipts.push(transfer(&mut client, &mut committed).await);
+            let (receipt, times) = transfer(&mut client, &mut committed).await;
+            if !times.contains(&0) {
+                acknowledged.0.lock().expect("no holder panics").push(receipt.clone());
+            }
+            receipts.push((receipt, times));
         }
     }
     receipts
@@ -49,12 +64,12 @@ pub async fn run(mut client: Client) -> Vec<Receipt> {
 async fn transfer(client: &mut Client, committed: &mut Vec<Value>) -> Receipt {
     let from = client.dice.below(COUNT);
     let to = (from + client.dice.between(1, COUNT - 1)) % COUNT;
-    let (amount, receipt) =
-        (client.dice.around_zero(99), format!("receipt{}", client.world.next_number()));
+    let (amount, value) = (client.dice.around_zero(99), client.world.next_number());
+    let receipt = format!("receipt{value}");
     let actions = [
-        add(&format!("account{from}"), -amount),
-        add(&format!("account{to}"), amount),
-        add(&receipt, 1),
+        add(&format!("account{from}"), -amount, value),
+        add(&format!("account{to}"), amount, value),
+        add(&receipt, 1, value),
     ];
     let body = json!({"TransactItems": actions, "ClientRequestToken": receipt});
     // A random crash would rarely hit the few milliseconds of a two-phase commit.
@@ -86,20 +101,31 @@ async fn audit(client: &mut Client) {
     let body = json!({"TransactItems": (0..COUNT).map(get).collect::<Vec<_>>()});
     if let Ok(response) = client.send(Operation::TransactGetItems, &body).await {
         let found = response["Responses"].as_array().into_iter().flatten();
-        check_total(&client.world, found.map(|one| number(&one["Item"])).collect());
+        check_total(
+            &client.world,
+            "a transaction",
+            found.map(|one| number(&one["Item"])).collect(),
+        );
     }
 }
 
-fn check_total(world: &World, balances: Vec<i64>) {
+/// Checks the items of a restore or an export, which hold each transfer whole or not at all.
+pub fn check_snapshot(world: &World, what: &str, items: &[Value]) {
+    let accounts = items.iter().filter(|item| key_of(item).starts_with("account"));
+    check_total(world, what, accounts.map(number).collect());
+}
+
+fn check_total(world: &World, what: &str, balances: Vec<i64>) {
     if balances.iter().sum::<i64>() != 0 {
-        world.journal.violation("transactions", format!("the balances are {balances:?}"));
+        world.journal.violation("transactions", format!("{what} has the balances {balances:?}"));
     }
 }
 
 /// Checks the final state. It first writes all accounts in one transaction, which succeeds only when
 /// every abandoned transaction has released them.
 pub async fn check(world: &World, mut client: Client, receipts: Vec<Receipt>) {
-    let all: Vec<Value> = (0..COUNT).map(|n| add(&format!("account{n}"), 0)).collect();
+    let value = world.next_number();
+    let all: Vec<Value> = (0..COUNT).map(|n| add(&format!("account{n}"), 0, value)).collect();
     let body = json!({ "TransactItems": all });
     let items = loop {
         let written = client.send(Operation::TransactWriteItems, &body).await;
@@ -112,8 +138,7 @@ pub async fn check(world: &World, mut client: Client, receipts: Vec<Receipt>) {
     world.journal.set_waiting("accounts", None);
     let numbers: BTreeMap<String, i64> =
         items.iter().map(|item| (key_of(item), number(item))).collect();
-    let balances = numbers.iter().filter(|(key, _)| key.starts_with("account"));
-    check_total(world, balances.map(|(_, balance)| *balance).collect());
+    check_snapshot(world, ACCOUNTS, &items);
     for (receipt, allowed) in receipts {
         let times = numbers.get(&receipt).copied().unwrap_or(0);
         if !allowed.contains(&times) {

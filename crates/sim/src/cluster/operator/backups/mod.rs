@@ -1,0 +1,134 @@
+//! Backups, restores and exports, and the expiry of what they read.
+
+mod damage;
+mod exports;
+mod on_demand;
+pub mod plan;
+mod restores;
+pub mod retention;
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::hosts::object_store::SimStore;
+use crate::cluster::operator::jobs::{await_response, insist};
+use crate::cluster::operator::requests::enable_recovery;
+use crate::cluster::operator::session::{Failure, Session};
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::accounts::Acknowledged;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::tables::ACCOUNTS;
+use crate::cluster::world::World;
+use meridian_admin::backend::AdminCall;
+use meridian_base::TableId;
+use meridian_wire::Operation;
+use object_store::path::Path;
+use restores::Source;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Backs up, restores and exports [`ACCOUNTS`] while its clients make transfers.
+pub async fn protect_accounts(world: Arc<World>, acknowledged: Acknowledged) {
+    let backups = async {
+        let mut archivist = Archivist::new(&world, "on-demand backups", ACCOUNTS).await;
+        while archivist.operator.next_action(&[Event::OnDemandBackup]).await.is_some() {
+            archivist.cycle_backup(&acknowledged).await;
+        }
+    };
+    let history = async {
+        let actions = [Event::PointInTimeRestore, Event::Export];
+        if !actions.iter().any(|action| world.plan.enables(*action)) {
+            return;
+        }
+        let mut archivist = Archivist::new(&world, "recovery", ACCOUNTS).await;
+        enable_recovery(&archivist.operator, world.plan.home, ACCOUNTS).await;
+        while let Some(action) = archivist.operator.next_action(&actions).await {
+            let Some(at_ms) = archivist.restorable_time().await else { continue };
+            if action == Event::Export {
+                archivist.export_at(at_ms).await;
+            } else if archivist.restore(&Source::History(at_ms)).await.is_some() {
+                world.journal.count(action);
+            }
+        }
+    };
+    tokio::join!(biased; Box::pin(backups), Box::pin(history));
+}
+
+/// An operator who looks after one regional table of the home region.
+struct Archivist {
+    world: Arc<World>,
+    operator: Session,
+    client: Client,
+    table: &'static str,
+    id: TableId,
+    /// Whether its steps may damage objects.
+    damages: bool,
+    /// Nodes react to damage by starting a new history, so it can have effects after its repair.
+    was_history_damaged: bool,
+}
+
+impl Archivist {
+    async fn new(world: &Arc<World>, session: &'static str, table: &'static str) -> Archivist {
+        Archivist {
+            world: Arc::clone(world),
+            operator: Session::new(world, session),
+            client: Client::new(world, Route::Ready(world.plan.home)),
+            table,
+            id: world.await_table(table).await,
+            damages: table == ACCOUNTS && world.plan.enables(Event::ObjectsDamaged),
+            was_history_damaged: false,
+        }
+    }
+
+    async fn insist(&mut self, operation: Operation, body: &Value) -> Value {
+        insist(&self.operator, &mut self.client, operation, body).await
+    }
+
+    async fn await_response<T>(
+        &mut self,
+        request: (Operation, Value),
+        accept: impl Fn(&Value) -> Option<T>,
+    ) -> T {
+        await_response(&self.operator, &mut self.client, request, accept).await
+    }
+
+    async fn call(&mut self, call: AdminCall) -> Result<Value, Failure> {
+        let home = self.world.plan.home;
+        self.operator.call(move |host: &Host| host.site.region == home, call).await
+    }
+
+    /// Repeats a call until its response is as expected. A node may respond from an outdated state.
+    async fn await_report(&mut self, call: AdminCall, is_expected: impl Fn(&Value) -> bool) {
+        loop {
+            let why = match self.call(call.clone()).await {
+                Ok(response) if is_expected(&response) => return,
+                Ok(response) => format!("{call:?} returns {response}"),
+                Err(why) => why.to_string(),
+            };
+            self.operator.wait(why).await;
+        }
+    }
+
+    fn has_level(&self, level: u32) -> bool {
+        self.world.feature_level().0 >= level
+    }
+
+    /// The objects that the home region has in a store for one of its `tables` or `backups`.
+    fn objects(&self, store: &SimStore, kind: &str, number: u64) -> Vec<Path> {
+        let is_wanted = |path: &Path| match path.as_ref().split('/').collect::<Vec<_>>()[..] {
+            [_, region, of, id, ..] => {
+                region == REGIONS[self.world.plan.home] && of == kind && id.parse() == Ok(number)
+            }
+            _ => false,
+        };
+        store.paths().into_iter().filter(is_wanted).collect()
+    }
+}
+
+/// A time of the DynamoDB API, in ms.
+fn milliseconds(seconds: &Value) -> Option<u64> {
+    Some((seconds.as_f64()? * 1000.0).round() as u64)
+}
+
+fn seconds(ms: u64) -> Value {
+    (ms as f64 / 1000.0).into()
+}

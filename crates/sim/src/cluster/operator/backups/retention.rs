@@ -1,0 +1,200 @@
+//! The property `retention`: as days pass, history and backups expire and leave no objects, while everything that is
+//! still offered can be restored.
+//!
+//! Days pass as steps of all clocks. Other properties are stated in true time, so this is the last stage of a run.
+
+use super::Archivist;
+use super::restores::Source;
+use crate::cluster::hosts::host::VAULT;
+use crate::cluster::operator::requests::{create_table, ensure};
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, REGIONS};
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables;
+use crate::cluster::world::World;
+use meridian_admin::backend::AdminCall;
+use meridian_admin::types::{ApplyPlanRequest, BackupPlan, Retention};
+use meridian_base::Clock;
+use meridian_control::region::{BackupKind, BackupRecord};
+use meridian_runtime as rt;
+use meridian_wire::Operation;
+use object_store::path::Path;
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// It keeps one day of history, and a plan keeps its latest daily backup.
+const AGING: &str = "aging";
+/// It is deleted on the first day.
+const DELETED: &str = "deleted";
+const KEYS: u64 = 12;
+const HOUR_MS: u64 = 3_600_000;
+
+pub async fn run(world: &Arc<World>) {
+    if !world.plan.enables(Event::DaysPass) {
+        return;
+    }
+    let (mut aging, mut deleted) =
+        tokio::join!(biased; Box::pin(begin(world, AGING)), Box::pin(begin(world, DELETED)));
+    let request = (Operation::DeleteTable, json!({"TableName": DELETED}));
+    let is_gone = || world.table(world.plan.home, DELETED).is_none();
+    ensure(&deleted.operator, &mut deleted.client, request, is_gone).await;
+    let system =
+        deleted.await_backup(|it| it.kind == BackupKind::System && it.table_name == DELETED).await;
+    let kept = aging.create_backup().await;
+    aging.apply_plan().await;
+    aging.split().await;
+    let first_day = aging.await_objects("/log/", &[]).await;
+
+    // A base backup is due after a day, and history is kept for an hour longer than it is offered.
+    let bases = aging.await_objects("/end", &[]).await;
+    aging.set_clocks(25).await;
+    aging.write().await;
+    aging.await_objects("/end", &bases).await;
+    let (planned, _) = aging.await_backup(|it| is_planned(it) && it.is_in(VAULT)).await;
+    aging.await_rest().await;
+
+    aging.set_clocks(51).await;
+    aging.write().await;
+    aging.await_expiry(&first_day).await;
+    aging.check_window().await;
+    aging.await_removal(&planned).await;
+    let left = aging.objects(&world.vault, "backups", planned.id.0);
+    if !left.is_empty() {
+        world.journal.violation("retention", format!("an expired copy left {left:?}"));
+    }
+    deleted.expect_restorable(system.clone()).await;
+
+    aging.set_clocks(35 * 24 + 1).await;
+    deleted.await_removal(&system.0).await;
+    aging.expect_restorable(kept).await;
+    world.journal.count(Event::BackupExpired);
+}
+
+fn is_planned(backup: &BackupRecord) -> bool {
+    backup.run.is_some() && backup.table_name == AGING
+}
+
+/// Creates a table with a history.
+async fn begin(world: &Arc<World>, name: &'static str) -> Archivist {
+    create_table(&Session::new(world, name), tables::create(name)).await;
+    let mut archivist = Archivist::new(world, name, name).await;
+    let recovery = json!({"PointInTimeRecoveryEnabled": true, "RecoveryPeriodInDays": 1});
+    let body = json!({"TableName": name, "PointInTimeRecoverySpecification": recovery});
+    archivist.insist(Operation::UpdateContinuousBackups, &body).await;
+    archivist.window().await;
+    archivist.write().await;
+    archivist
+}
+
+impl Archivist {
+    /// Writes every key, and then deletes one, so that each partition with a history has new changes.
+    async fn write(&mut self) {
+        for key in 0..KEYS {
+            let item = tables::item(&format!("{}{key}", self.table), self.world.next_number());
+            self.insist(Operation::PutItem, &json!({"TableName": self.table, "Item": item})).await;
+        }
+        let key = tables::key(&format!("{}{}", self.table, self.operator.dice.below(KEYS)));
+        self.insist(Operation::DeleteItem, &json!({"TableName": self.table, "Key": key})).await;
+    }
+
+    async fn apply_plan(&mut self) {
+        let plan = BackupPlan {
+            name: "daily".to_owned(),
+            tables: vec![self.table.to_owned()],
+            schedules: vec!["0 0 * * *".to_owned()],
+            retention: Retention { last: 1, ..Retention::default() },
+            region: Some(REGIONS[self.world.plan.home].to_owned()),
+            vault: Some(VAULT.to_owned()),
+            ..BackupPlan::default()
+        };
+        let apply = AdminCall::ApplyPlan(Box::new(ApplyPlanRequest { plan, confirm: false }));
+        self.await_report(apply, |_| true).await;
+    }
+
+    /// May split a partition, whose objects then have no leader that would expire them.
+    async fn split(&mut self) {
+        let table = self.world.table(self.world.plan.home, self.table);
+        let partition = table.and_then(|table| self.operator.dice.pick(&table.partitions));
+        if let Some(partition) = partition.filter(|_| self.operator.dice.chance(500)) {
+            let table = self.table.to_owned();
+            let _ = self.call(AdminCall::PartitionSplit { table, partition: partition.0 }).await;
+        }
+    }
+
+    /// Sets all clocks to this many hours after the true time, and may add a fault.
+    async fn set_clocks(&mut self, hours: u64) {
+        let (world, dice) = (Arc::clone(&self.world), &mut self.operator.dice);
+        world.journal.note(format_args!("all clocks are {hours} hours ahead"));
+        for host in world.hosts() {
+            host.clock
+                .jump((hours * HOUR_MS).cast_signed() + dice.around_zero(CLOCK_OFFSET_MS_MAX));
+        }
+        let (host, delay) = (dice.pick(&world.hosts_of(world.plan.home)), dice.millis(0, 20_000));
+        let (fault, duration) = (dice.below(3), dice.millis(1_000, 5_000));
+        rt::spawn(async move {
+            rt::sleep(delay).await;
+            if let Some(host) = host.filter(|_| fault == 0) {
+                world.journal.event(Event::Kill, format_args!("node {}", host.id));
+                host.crash(false);
+            } else if fault == 1 {
+                world.journal.event(Event::StoreFailing, format_args!("for {duration:?}"));
+                world.store.outages.fetch_add(1, Relaxed);
+                rt::sleep(duration).await;
+                world.store.outages.fetch_sub(1, Relaxed);
+            }
+        });
+        // Nodes align their timestamps with the wall clocks every 5 s.
+        self.operator.pause(6_000, 7_000).await;
+    }
+
+    /// Waits for objects of the table that have `part` in their names and are not `known`.
+    async fn await_objects(&mut self, part: &str, known: &[Path]) -> Vec<Path> {
+        loop {
+            let mut paths = self.objects(&self.world.store, "tables", self.id.0);
+            paths.retain(|path| path.as_ref().contains(part) && !known.contains(path));
+            if !paths.is_empty() {
+                return paths;
+            }
+            self.operator.wait(format!("the archive has no new object with {part}")).await;
+        }
+    }
+
+    /// Waits until the partitions sleep. Each maintains its archive before it next falls asleep.
+    async fn await_rest(&mut self) {
+        let is_awake = |archivist: &Archivist| {
+            let hosts = archivist.world.hosts_of(archivist.world.plan.home);
+            let mut open =
+                hosts.iter().filter_map(|it| it.node()).flat_map(|it| it.hosting.partitions());
+            open.any(|hosted| hosted.spec.table == archivist.id)
+        };
+        while is_awake(self) {
+            self.operator.wait(format!("{} does not sleep", self.table)).await;
+        }
+    }
+
+    async fn await_expiry(&mut self, paths: &[Path]) {
+        while let Some(left) = paths.iter().find(|path| self.world.store.peek(path).is_some()) {
+            self.operator.wait(format!("{left} has not expired")).await;
+        }
+        self.world.journal.count(Event::HistoryExpired);
+    }
+
+    /// The last day, and no more, is offered and can be restored and exported.
+    async fn check_window(&mut self) {
+        let Some((earliest, _)) = self.window().await else { return };
+        let now_ms = self.world.hosts_of(self.world.plan.home)[0].clock.now_ms();
+        if earliest.abs_diff(now_ms - 24 * HOUR_MS) > 60_000 {
+            let detail = format!("at {now_ms}, a day of history begins at {earliest}");
+            self.world.journal.violation("retention", detail);
+        }
+        self.restore(&Source::History(earliest + HOUR_MS / 6)).await;
+        self.export_since(earliest + HOUR_MS).await;
+    }
+
+    async fn expect_restorable(&mut self, (backup, arn): (BackupRecord, String)) {
+        let name = format!("restored{}", self.world.next_number());
+        self.request_restore(&Source::Backup(backup, arn), &name).await;
+        self.check_table(&name, false).await;
+    }
+}
