@@ -26,6 +26,21 @@ use restores::Source;
 use serde_json::Value;
 use std::sync::Arc;
 
+const HISTORY_ACTIONS: [Event; 2] = [Event::PointInTimeRestore, Event::Export];
+
+fn has_recovery(world: &World) -> bool {
+    HISTORY_ACTIONS.iter().any(|action| world.plan.enables(*action))
+}
+
+/// Enables recovery for [`ACCOUNTS`] before its first write, if the plan needs it.
+pub async fn prepare_accounts(world: Arc<World>) {
+    if has_recovery(&world) {
+        let mut archivist = Archivist::new(&world, "recovery", ACCOUNTS).await;
+        enable_recovery(&archivist.operator, world.plan.home, ACCOUNTS).await;
+        archivist.window().await;
+    }
+}
+
 /// Backs up, restores and exports [`ACCOUNTS`] while its clients make transfers.
 pub async fn protect_accounts(world: Arc<World>, acknowledged: Acknowledged) {
     let backups = async {
@@ -35,13 +50,8 @@ pub async fn protect_accounts(world: Arc<World>, acknowledged: Acknowledged) {
         }
     };
     let history = async {
-        let actions = [Event::PointInTimeRestore, Event::Export];
-        if !actions.iter().any(|action| world.plan.enables(*action)) {
-            return;
-        }
         let mut archivist = Archivist::new(&world, "recovery", ACCOUNTS).await;
-        enable_recovery(&archivist.operator, world.plan.home, ACCOUNTS).await;
-        while let Some(action) = archivist.operator.next_action(&actions).await {
+        while let Some(action) = archivist.operator.next_action(&HISTORY_ACTIONS).await {
             let Some(at_ms) = archivist.restorable_time().await else { continue };
             if action == Event::Export {
                 archivist.export_at(at_ms).await;
@@ -60,6 +70,8 @@ struct Archivist {
     client: Client,
     table: &'static str,
     id: TableId,
+    /// Whether all its changes are known. Replicas write change records only while the change log has a consumer.
+    has_history: bool,
     /// Whether its steps may damage objects.
     damages: bool,
     /// Nodes react to damage by starting a new history, so it can have effects after its repair.
@@ -74,6 +86,7 @@ impl Archivist {
             client: Client::new(world, Route::Ready(world.plan.home)),
             table,
             id: world.await_table(table).await,
+            has_history: table != ACCOUNTS || has_recovery(world),
             damages: table == ACCOUNTS && world.plan.enables(Event::ObjectsDamaged),
             was_history_damaged: false,
         }

@@ -86,7 +86,7 @@ fn check(state: &RegionState) -> Result<(), String> {
     Ok(())
 }
 
-/// The home region has no backup of the global table if another region took it over.
+/// Only the global table has a complete history. The home region has no backup of it if another region took it over.
 async fn restore_copy(operator: &mut Session) {
     let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
     let backup = loop {

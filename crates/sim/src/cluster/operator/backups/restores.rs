@@ -4,7 +4,7 @@
 use super::{Archivist, milliseconds, seconds};
 use crate::cluster::hosts::host::VAULT;
 use crate::cluster::operator::session::decode;
-use crate::cluster::operator::tables::{check_restored, history_at};
+use crate::cluster::operator::tables::{check_restored, delete_restored, history_at};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::accounts;
 use meridian_admin::backend::{AdminCall, AdminError};
@@ -183,10 +183,11 @@ impl Archivist {
         let job = self.run_job(RestorePurpose::Verify, source, name, may_fail).await;
         let Some(job) = job.filter(|job| job.state == OperationState::Completed) else { return };
         let count = history_at(&self.world, self.id, source.at_ms()).len() as u64;
-        let totals = job.verification.as_ref();
-        if totals.map(|it| (it.items_archived, it.items_restored, it.wrong))
-            != Some((count, count, 0))
-        {
+        let is_right = job.verification.as_ref().is_some_and(|it| {
+            (it.items_archived == count || !self.has_history)
+                && (it.items_restored, it.wrong) == (it.items_archived, 0)
+        });
+        if !is_right {
             let detail = format!("the verification of {count} items ends as {job:?}");
             self.world.journal.violation("restore", detail);
         }
@@ -221,7 +222,11 @@ impl Archivist {
             progress.status == TableState::Active && progress.partitions_pending == 0
         };
         self.await_report(AdminCall::Restoring { table: name.to_owned() }, is_done).await;
-        check_restored(&self.operator, &mut self.client, (self.id, home), name, at_ms).await;
+        if self.has_history {
+            check_restored(&self.operator, &mut self.client, (self.id, home), name, at_ms).await;
+        } else {
+            delete_restored(&self.operator, &mut self.client, home, name).await;
+        }
         Some(items)
     }
 
