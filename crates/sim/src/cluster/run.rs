@@ -7,7 +7,7 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    failback, jobs, nodes, regions, rpo_limit, setup, splits, triggers, upgrade,
+    backups, failback, jobs, nodes, regions, rpo_limit, setup, splits, triggers, upgrade,
 };
 use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::{Plan, When};
@@ -166,6 +166,7 @@ async fn scenario(world: Arc<World>) {
         world.journal.count(Event::CleanupFinished);
     }
     bounded(&world, "the comparison of replicas", contents::check_replicas(&world)).await;
+    bounded(&world, "the passing of days", backups::retention::run(&world)).await;
 }
 
 async fn become_healthy(world: &Arc<World>) {

@@ -78,7 +78,9 @@ async fn inject(
 }
 
 async fn disturb_store(world: &World, fault: Event, dice: &mut Dice) {
-    let is_vault = world.plan.enables(Event::BackupPlan) && dice.chance(400);
+    let is_vault = (world.plan.enables(Event::BackupPlan)
+        || world.plan.enables(Event::OnDemandBackup))
+        && dice.chance(400);
     let store = if is_vault { &world.vault } else { &world.store };
     let faults = if fault == Event::StoreSlow { &store.slowdowns } else { &store.outages };
     let duration = dice.millis(1_000, 10_000);

@@ -8,6 +8,7 @@ pub mod backups;
 pub mod failback;
 pub mod jobs;
 mod kept_table;
+pub mod kinesis;
 pub mod nodes;
 pub mod rebuild;
 pub mod regions;

@@ -141,6 +141,16 @@ pub(super) async fn check_restored(
     if let Err(why) = compare(world, source, &restored, &history_at(world, source, at_ms)) {
         world.journal.violation("restore", format!("{name} as of {at_ms}: {why}"));
     }
+    delete_restored(operator, client, region, name).await;
+}
+
+pub(super) async fn delete_restored(
+    operator: &Session,
+    client: &mut Client,
+    region: usize,
+    name: &str,
+) {
+    let world = &operator.world;
     let delete = (Operation::DeleteTable, json!({"TableName": name}));
     let is_gone = || {
         world.hosts_of(region).iter().all(|host| host.is_ready())
@@ -150,7 +160,7 @@ pub(super) async fn check_restored(
 }
 
 /// The contents of a table in the home region at a time.
-fn history_at(world: &World, table: TableId, at_ms: u64) -> Contents {
+pub(super) fn history_at(world: &World, table: TableId, at_ms: u64) -> Contents {
     let (home, mut contents) = (world.plan.home, Contents::new());
     let changes = world.changes.of(table).into_iter();
     for change in

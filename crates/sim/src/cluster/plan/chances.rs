@@ -26,7 +26,16 @@ impl Plan {
             Triggers | VectorIndex => (has(ItemsTable) && level >= 3, usual),
             ShardRollover => ((has(ItemsTable) || has(StrongTable)) && level >= 3, usual),
             BackupPlan => (has(RegistersTable) && level >= 3, usual),
+            ThroughputLimit => (has(OrdersTable), usual),
+            LargeItems => (has(OrdersTable) && !has(ThroughputLimit), usual),
+            Kinesis => (has(AccountsTable) && level >= 3, usual),
+            // A partition maintains its archive when it falls asleep, and otherwise too rarely.
+            // The busy table would make these additional seconds expensive.
+            DaysPass => {
+                (self.idle_before_sleep.is_some() && level >= 3 && !has(ItemsTable), usual / 3)
+            }
             // Faults.
+            ObjectsDamaged => (has(AccountsTable), usual),
             RegionsSeparated => (self.nodes.len() > 1, usual),
             LeaderIsolated => (has(RegistersTable) || has(StrongTable), LIKELY),
             SlowProgress => (self.batch_size_max.is_some(), LIKELY),
@@ -50,6 +59,8 @@ impl Plan {
             ModeChanged => (self.strong.is_some_and(|it| it.changes_mode), 1000),
             TableMoved => (has(MovedTable), 1000),
             ReplicaCycled => (has(RoamingTable), 1000),
+            OnDemandBackup => (has(AccountsTable), LIKELY),
+            PointInTimeRestore | Export => (has(AccountsTable), usual.midpoint(LIKELY)),
             Import | BulkPut => (level >= 4, usual / 2),
             _ => (true, usual),
         };

@@ -68,6 +68,7 @@ events! {
         StrongTable
         MovedTable
         RoamingTable
+        OrdersTable
     }
     Feature {
         Counters
@@ -76,6 +77,10 @@ events! {
         Triggers
         ShardRollover
         VectorIndex
+        ThroughputLimit
+        LargeItems
+        Kinesis
+        DaysPass
     }
     Fault {
         Kill
@@ -125,6 +130,7 @@ events! {
         RegionDestroyed
         MajorityOfLogsLost
         RegionRolledBack
+        ObjectsDamaged
     }
     Action {
         Evacuation
@@ -152,6 +158,9 @@ events! {
         TableKept
         Import
         BulkPut
+        OnDemandBackup
+        PointInTimeRestore
+        Export
     }
     State {
         RegionFailed
@@ -210,6 +219,13 @@ events! {
         RivalGroupReported
         RegionalItemExpired
         GlobalItemExpired
+        StatementThrottled
+        BackupCopied
+        BackupDeleted
+        BackupExpired
+        HistoryExpired
+        RestoreJobCompleted
+        DamageReported
     }
 }
 
@@ -231,6 +247,7 @@ impl Event {
                 | SlowProgress
                 | MajorityOfLogsLost
                 | RegionRolledBack
+                | ObjectsDamaged
                 | EvacuationAborted
                 | NodeDrained
                 | UpgradeFinalized

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::cluster::operator::requests::{create_table, enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{self, backups, replicas, strong, triggers};
+use crate::cluster::operator::{self, backups, kinesis, replicas, strong, triggers};
 use crate::cluster::properties::convergence::eventually;
 use crate::cluster::record::changes::EXPIRES;
 use crate::cluster::record::event::Event;
@@ -49,8 +49,12 @@ pub const REGISTERS_TABLE: Workload = Workload {
 pub const ACCOUNTS_TABLE: Workload = Workload {
     event: Event::AccountsTable,
     table: ACCOUNTS,
-    weight: 3,
-    set_up: |world| create(world, ACCOUNTS, None).boxed(),
+    weight: 6,
+    set_up: |world| {
+        create(Arc::clone(&world), ACCOUNTS, None)
+            .then(|()| backups::prepare_accounts(world))
+            .boxed()
+    },
     run: |world| run_accounts(world).boxed(),
 };
 
@@ -185,13 +189,20 @@ async fn run_registers(world: Arc<World>) -> Checks {
     rt::spawn(fixed::read(at_home(&world)));
     let spawn = |number| rt::spawn(registers::run(at_home(&world), REGISTERS, number));
     let clients = (1..=3).map(spawn).collect();
-    backups::run(Arc::clone(&world)).await;
+    backups::plan::run(Arc::clone(&world)).await;
     let history = results(clients).await.concat();
     Box::pin(async move { registers::check(&world, at_home(&world), REGISTERS, history).await })
 }
 
 async fn run_accounts(world: Arc<World>) -> Checks {
-    let clients = (0..2).map(|_| rt::spawn(accounts::run(at_home(&world)))).collect();
+    let acknowledged = accounts::Acknowledged::default();
+    let spawn = |_| rt::spawn(accounts::run(at_home(&world), acknowledged.clone()));
+    let clients = (0..2).map(spawn).collect();
+    let operators = vec![
+        rt::spawn(backups::protect_accounts(Arc::clone(&world), acknowledged)),
+        rt::spawn(kinesis::run(Arc::clone(&world))),
+    ];
+    results(operators).await;
     let receipts = results(clients).await.concat();
     Box::pin(async move { accounts::check(&world, at_home(&world), receipts).await })
 }

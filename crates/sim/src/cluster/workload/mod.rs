@@ -9,6 +9,7 @@ pub mod expiry;
 pub mod fixed;
 pub mod global;
 pub mod moves;
+mod orders;
 pub mod registers;
 pub mod stream;
 pub mod tables;
@@ -45,6 +46,7 @@ pub const WORKLOADS: &[Workload] = &[
     basic::STRONG_TABLE,
     basic::MOVED_TABLE,
     basic::ROAMING_TABLE,
+    orders::ORDERS_TABLE,
 ];
 
 /// The results of tasks. A task that panics has none, and the runtime reports the panic.
