@@ -319,6 +319,29 @@ async fn a_fence_stops_only_the_traffic_that_has_moved() {
     cluster.stop().await;
 }
 
+/// A failback fences the region itself, but not a target of its evacuation that is Lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_region_forwards_nothing_to_a_target_without_that_fence() {
+    let cluster = two_regions().await;
+    admin(&cluster, evacuate(false, false)).await;
+    // The fence does not cover this token, but only the one that region 1 adds when it forwards a request.
+    let tokens = Tokens::default().with("region-2", 0);
+    assert_eq!(held(&cluster, 1, &tokens, &increment()).await, None);
+
+    let count = async || balance(&cluster, 2, TABLES[0], "a").await;
+    // On a busy machine, the fence may be cancelled before the request arrives.
+    eventually("a forwarded request is held", async || {
+        let (before, epoch) = (count().await, record(&cluster).handover.epoch);
+        let fence = RegionsRequest::Fence { region: TARGET.into(), epoch };
+        answered(async || cluster.node(1).replication.answer_regions(fence.clone()).await).await;
+        let is_held = held(&cluster, 1, &tokens, &increment()).await == Some(Hold::Fence);
+        is_held && count().await == before
+    })
+    .await;
+    assert!(cluster.node(2).catalog().state().handover_fences().is_empty());
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     let cluster = two_regions().await;
