@@ -58,6 +58,10 @@ pub async fn run(operator: &mut Session, region: usize) {
         operator.wait(format!("{add}: {:?}", response.err())).await;
     }
     while is_undisturbed() {
+        if world.was_cancellation_requested(&format!("add-replica/{}/{KEPT}", REGIONS[home])) {
+            // It is refused if the replica still exists.
+            let _ = client.attempt(Operation::UpdateTable, &add).await;
+        }
         match operator.call(|host| host.site.region != region, evacuate.clone()).await {
             Ok(done) if decode::<Evacuation>(&done).kept_tables.is_none_or(|it| it.is_empty()) => {
                 break;

@@ -117,16 +117,12 @@ async fn roll_back(operator: &mut Session, host: &Host) {
 /// Adds a node, removes an old one from the same region, and returns the new one.
 async fn replace(operator: &mut Session, old: &Host) -> Arc<Host> {
     let world = Arc::clone(&operator.world);
-    let seeds = world.hosts_of(old.site.region).iter().map(|host| host.id).collect();
-    let new = world.add_host(old.site, seeds);
-    world.journal.event(Event::NodeReplaced, format_args!("node {} by node {}", old.id, new.id));
+    let new = loop {
+        if let Some(new) = add(operator, old).await {
+            break new;
+        }
+    };
     let is_peer = |host: &Host| host.site == old.site && ![old.id, new.id].contains(&host.id);
-    if !world.plan.auto_join {
-        operator.insist(is_peer, AdminCall::NodeAdd { node: new.id.0 }).await;
-    }
-    while !new.is_ready() {
-        operator.wait(format!("node {}: {:?}", new.id, new.node().map(|node| node.ready()))).await;
-    }
     if world.plan.enables(Event::NodeDrained) {
         world.journal.event(Event::NodeDrained, format_args!("node {}", old.id));
         operator.insist(is_peer, AdminCall::NodeDrain { node: old.id.0 }).await;
@@ -134,6 +130,37 @@ async fn replace(operator: &mut Session, old: &Host) -> Arc<Host> {
     operator.insist(is_peer, AdminCall::NodeRemove { node: old.id.0, force: false }).await;
     world.retire(old);
     new
+}
+
+/// Adds a node beside another. Returns none if its addition was cancelled, which removes it.
+async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
+    let world = Arc::clone(&operator.world);
+    let seeds = world.hosts_of(old.site.region).iter().map(|host| host.id).collect();
+    let new = world.add_host(old.site, seeds);
+    world.journal.event(Event::NodeReplaced, format_args!("node {} by node {}", old.id, new.id));
+    let is_peer = |host: &Host| host.site == old.site && ![old.id, new.id].contains(&host.id);
+    let is_cancelled = || {
+        let state = world.region_state(old.site.region);
+        world.was_cancellation_requested(&format!("add-node/{}", new.id))
+            && state
+                .is_some_and(|it| it.nodes().get(&new.id).is_some_and(|it| it.state.is_removed()))
+    };
+    let mut is_added = world.plan.auto_join;
+    while !is_cancelled() {
+        if !is_added {
+            match operator.call(is_peer, AdminCall::NodeAdd { node: new.id.0 }).await {
+                Ok(_) => is_added = true,
+                Err(why) => operator.wait(why).await,
+            }
+        } else if new.is_ready() {
+            return Some(new);
+        } else {
+            let readiness = new.node().map(|node| node.ready());
+            operator.wait(format!("node {}: {readiness:?}", new.id)).await;
+        }
+    }
+    world.retire(&new);
+    None
 }
 
 /// Replaces every node of a region. The first new node then loses its log, when none of the nodes

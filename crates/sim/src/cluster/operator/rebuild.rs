@@ -18,6 +18,7 @@ use crate::cluster::workload::tables::ITEMS;
 use meridian_admin::backend::{AdminCall, AdminError};
 use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
+use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -97,12 +98,30 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         operator.pause(500, 1_500).await;
     }
     if let Some(limit) = world.plan.rpo_limit.filter(|_| is_last_other_replica) {
-        rpo_limit::impose(operator, limit).await;
+        if world.plan.feature_level.allows(Feature::RetainedRoutes) {
+            await_rpo_limit(operator).await;
+        } else {
+            rpo_limit::impose(operator, limit).await;
+        }
         world.lacks_rpo_limit.store(false, Relaxed);
     }
     world.routers.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
+}
+
+/// A table that was left with one replica has kept its limit for the next one.
+async fn await_rpo_limit(operator: &Session) {
+    let world = &operator.world;
+    for name in world.plan.bounded_tables() {
+        let is_limited = |host: &Arc<Host>| {
+            let limit = host.node().and_then(|node| node.catalog().table(name)?.rpo_limit());
+            limit == world.plan.rpo_limit || !world.plan.regions().contains(&host.site.region)
+        };
+        while !world.hosts().iter().all(is_limited) {
+            operator.wait(format!("the RPO limit of {name} has not returned")).await;
+        }
+    }
 }
 
 /// Waits until all regions are Active and fully redundant.
@@ -122,7 +141,7 @@ fn has_global_majority_without(hosts: &[Arc<Host>]) -> bool {
 }
 
 /// Fails the region back if the policy `auto` has marked it Lost since its new nodes joined.
-async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
+pub async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
     let world = Arc::clone(&operator.world);
     let has_joined = |host: &Arc<Host>| {
         new.contains(&host.id)

@@ -6,6 +6,7 @@
 use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{abort, return_all};
+use crate::cluster::operator::procedures::guest;
 use crate::cluster::operator::rebuild::{await_all_active, destroy_and_rebuild};
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{kept_table, rpo_limit, two_regions};
@@ -24,7 +25,7 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACTIONS: [Event; 8] = [
+const ACTIONS: [Event; 9] = [
     Event::Evacuation,
     Event::TableKept,
     Event::RegionOutage,
@@ -33,14 +34,20 @@ const ACTIONS: [Event; 8] = [
     Event::ReachableRegionFailed,
     Event::FailedWithoutMajority,
     Event::BothRegionsFailed,
+    Event::GuestRegion,
 ];
 
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "regions");
-    let mut actions = ACTIONS.to_vec();
+    let (mut actions, mut guests) = (ACTIONS.to_vec(), 0);
     let items = world.plan.has_table(ITEMS).then(|| world.await_table(ITEMS));
     let items = OptionFuture::from(items).await;
     while let Some(action) = operator.next_action(&actions).await {
+        if action == Event::GuestRegion {
+            guest::visit(&mut operator, guests).await;
+            guests += 1;
+            continue;
+        }
         let away = world.plan.away(&mut operator.dice);
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,

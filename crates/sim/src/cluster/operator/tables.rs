@@ -130,7 +130,15 @@ pub(super) async fn check_restored(
     at_ms: u64,
 ) {
     let world = &operator.world;
+    let is_gone = || {
+        world.hosts_of(region).iter().all(|host| host.is_ready())
+            && world.table(region, name).is_none()
+    };
+    let operation = format!("restore/{}/{name}", REGIONS[region]);
     let restored = loop {
+        if world.was_cancellation_requested(&operation) && is_gone() {
+            return;
+        }
         let is_filled = world.table(region, name).is_some_and(|table| table.serves());
         match if is_filled { client.scan(name, None).await.ok() } else { None } {
             Some(items) => break values(&items),
@@ -152,10 +160,6 @@ pub(super) async fn delete_restored(
 ) {
     let world = &operator.world;
     let delete = (Operation::DeleteTable, json!({"TableName": name}));
-    let is_gone = || {
-        world.hosts_of(region).iter().all(|host| host.is_ready())
-            && world.table(region, name).is_none()
-    };
     ensure(operator, client, delete, is_gone).await;
 }
 

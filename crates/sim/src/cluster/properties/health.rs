@@ -86,7 +86,9 @@ pub fn health(world: &World) -> Result<(), String> {
     let newest = world.global().ok_or("no node runs")?;
     let running = newest.operations().iter().find(|operation| operation.is_running());
     require(running.is_none(), || format!("an operation has not ended: {running:?}"))?;
-    for (name, region) in newest.regions() {
+    // A removed region stays Lost.
+    let has_nodes = |name: &str| newest.nodes_of(name).next().is_some();
+    for (name, region) in newest.regions().iter().filter(|(name, _)| has_nodes(name)) {
         require(region.status.is_active(), || format!("{name} is {:?}", region.status))?;
     }
     for (name, table) in newest.tables().iter() {
@@ -112,6 +114,8 @@ pub fn health(world: &World) -> Result<(), String> {
         for table in state.tables().values() {
             let name = &table.name;
             require(!table.has_split_in_progress(), || format!("{name} has {:?}", table.splits))?;
+            let split = table.requested_split.as_ref().filter(|split| split.is_running());
+            require(split.is_none(), || format!("{name} has {split:?}"))?;
             require(table.status == TableStatus::Active, || {
                 format!("{name} is {:?}", table.status)
             })?;
