@@ -7,7 +7,8 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    backups, failback, jobs, nodes, regions, rpo_limit, setup, splits, triggers, upgrade,
+    backups, failback, jobs, nodes, procedures, regions, rpo_limit, setup, splits, triggers,
+    upgrade,
 };
 use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::{Plan, When};
@@ -129,10 +130,13 @@ async fn scenario(world: Arc<World>) {
     let early_faults = faults::run(&world, &targeted);
     tokio::join!(biased; early_faults, bounded(&world, "the setup", setup::run(&world)));
     bounded(&world, "setting the RPO limit", rpo_limit::set(&world)).await;
+    let settings = bounded(&world, "the first settings", procedures::set_up(&world)).await;
 
     world.is_turbulent.store(true, Relaxed);
     world.agenda.begin_load();
-    let workloads = plan.workloads().map(|it| rt::spawn((it.run)(Arc::clone(&world)))).collect();
+    let mut workloads =
+        Vec::from_iter(plan.workloads().map(|it| rt::spawn((it.run)(Arc::clone(&world)))));
+    workloads.push(rt::spawn(procedures::run(Arc::clone(&world), settings)));
     let operators = vec![
         rt::spawn(regions::run(Arc::clone(&world))),
         rt::spawn(nodes::run(Arc::clone(&world))),

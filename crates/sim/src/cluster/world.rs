@@ -46,6 +46,8 @@ pub struct World {
     pub end_load: watch::Sender<bool>,
     /// The regions that were marked Lost at some time.
     pub ever_lost: Mutex<BTreeSet<usize>>,
+    /// The ids of the operations that the operator has tried to cancel.
+    pub cancellations: Mutex<Vec<String>>,
     pub waivers: Waivers,
     /// Rebuilding one of two regions removes the last other replica, and with it the limit, until it is set again.
     pub lacks_rpo_limit: AtomicBool,
@@ -76,6 +78,7 @@ impl World {
             is_strong: false.into(),
             end_load: watch::Sender::new(false),
             ever_lost: Mutex::default(),
+            cancellations: Mutex::default(),
             waivers: Waivers::default(),
             lacks_rpo_limit: false.into(),
         });
@@ -154,6 +157,11 @@ impl World {
         let mut given = self.dice_given.lock().expect("no holder panics");
         let instance = given.entry(name).and_modify(|count| *count += 1).or_default();
         Dice::of(self.plan.seed, name).fork(*instance)
+    }
+
+    /// Whether the operator has tried to cancel an operation whose id begins with this.
+    pub fn was_cancellation_requested(&self, prefix: &str) -> bool {
+        self.cancellations.lock().expect("no holder panics").iter().any(|id| id.starts_with(prefix))
     }
 
     /// The newest global state that a running node has.

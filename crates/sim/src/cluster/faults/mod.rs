@@ -69,7 +69,7 @@ async fn inject(
         // The nodes follow the majority of clocks, so only a minority may be wrong.
         Event::WrongClock => {
             let Ok(_only) = one_wrong_clock.try_lock() else { return };
-            if world.plan.nodes[host.site.region] > 1 {
+            if world.plan.nodes.get(host.site.region).is_some_and(|count| *count > 1) {
                 hosts::inject(world, fault, &host, dice).await;
             }
         }

@@ -10,6 +10,7 @@ pub mod jobs;
 mod kept_table;
 pub mod kinesis;
 pub mod nodes;
+pub mod procedures;
 pub mod rebuild;
 pub mod regions;
 pub mod replicas;

@@ -1,7 +1,7 @@
 //! Which tables, features, faults and actions a plan can have, and how likely they are.
 
 use super::Plan;
-use super::shape::STRONG_REGIONS;
+use super::shape::{REGIONS, STRONG_REGIONS};
 use crate::cluster::record::event::Event;
 use meridian_control::feature_level::FeatureLevel;
 
@@ -34,6 +34,7 @@ impl Plan {
             DaysPass => {
                 (self.idle_before_sleep.is_some() && level >= 3 && !has(ItemsTable), usual / 3)
             }
+            Settings => (true, LIKELY),
             // Faults.
             ObjectsDamaged => (has(AccountsTable), usual),
             RegionsSeparated => (self.nodes.len() > 1, usual),
@@ -48,6 +49,7 @@ impl Plan {
             BothRegionsFailed => (has(TwoRegions), usual),
             IsolationBeyondRpoLimit | ReachableRegionFailed => (self.rpo_limit.is_some(), usual),
             TableKept => (is_global && level >= 4, usual / 2),
+            GuestRegion => (self.nodes.len() < REGIONS.len() && level >= 3, usual / 2),
             UpgradeFinalized => (self.feature_level < FeatureLevel::LATEST, LIKELY),
             // Actions on tables.
             PartitionSplit => (true, usual.midpoint(LIKELY)),
@@ -61,6 +63,11 @@ impl Plan {
             ReplicaCycled => (has(RoamingTable), 1000),
             OnDemandBackup => (has(AccountsTable), LIKELY),
             PointInTimeRestore | Export => (has(AccountsTable), usual.midpoint(LIKELY)),
+            TablesSwapped => (has(SwappedTables), 1000),
+            TableSplit | Comparison => (level >= 3, usual),
+            // A restore test would report the damage as well.
+            ReplicaDamaged => (level >= 3 && !has(BackupPlan), usual / 2),
+            SettingChanged => (has(Settings), LIKELY),
             Import | BulkPut => (level >= 4, usual / 2),
             _ => (true, usual),
         };

@@ -69,6 +69,7 @@ events! {
         MovedTable
         RoamingTable
         OrdersTable
+        SwappedTables
     }
     Feature {
         Counters
@@ -81,6 +82,8 @@ events! {
         LargeItems
         Kinesis
         DaysPass
+        Settings
+        Observer
     }
     Fault {
         Kill
@@ -131,6 +134,7 @@ events! {
         MajorityOfLogsLost
         RegionRolledBack
         ObjectsDamaged
+        ReplicaDamaged
     }
     Action {
         Evacuation
@@ -161,6 +165,12 @@ events! {
         OnDemandBackup
         PointInTimeRestore
         Export
+        GuestRegion
+        TablesSwapped
+        TableSplit
+        Comparison
+        OperationCancelled
+        SettingChanged
     }
     State {
         RegionFailed
@@ -226,6 +236,11 @@ events! {
         HistoryExpired
         RestoreJobCompleted
         DamageReported
+        RegionAdded
+        RegionRemoved
+        TableSplitCompleted
+        DifferenceFound
+        ReplicaReplaced
     }
 }
 
@@ -259,6 +274,7 @@ impl Event {
         match self {
             Event::PartitionSplit | Event::TableMoved | Event::ReplicaCycled => 4,
             Event::Evacuation | Event::ModeChanged | Event::ReplicaAdded | Event::IndexAdded => 2,
+            Event::SettingChanged | Event::TablesSwapped | Event::OperationCancelled => 3,
             _ => 1,
         }
     }
@@ -267,6 +283,7 @@ impl Event {
 /// The states that are recognized by a field of a node's log line.
 pub const LOGGED: &[(&str, Event)] = &[
     ("event=\"backfill_source_failed\"", Event::BackfillSourceFailed),
+    ("event=\"replicas_differ\"", Event::DifferenceFound),
     ("event=\"rival_global_group\"", Event::RivalGroupReported),
     ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),

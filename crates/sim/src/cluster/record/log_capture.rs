@@ -40,7 +40,8 @@ impl<S: Subscriber> Layer<S> for Capture {
         let state = LOGGED.iter().find(|(part, _)| fields.contains(part)).map(|(_, state)| *state);
         state.into_iter().for_each(|state| journal.count(state));
         let is_expected = state == Some(Event::RivalGroupReported)
-            && journal.has_occurred(Event::BothRegionsFailed);
+            && journal.has_occurred(Event::BothRegionsFailed)
+            || state == Some(Event::DifferenceFound) && journal.has_occurred(Event::ReplicaDamaged);
         journal.log(&line, level <= Level::WARN);
         let is_ours = event.metadata().target().starts_with("meridian");
         if level == Level::ERROR && is_ours && !is_expected && !journal.is_excused(process) {

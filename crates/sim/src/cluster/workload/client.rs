@@ -138,6 +138,9 @@ impl Client {
         let failure = match response.ok().and_then(Result::ok).flatten() {
             Some(Ok(body)) => {
                 self.world.journal.count_operation(operation);
+                if body.is_empty() {
+                    return Ok(Value::Null);
+                }
                 return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
             }
             Some(Err(ApiError::RpoLimitReached(_))) => {

@@ -15,6 +15,7 @@ pub mod stream;
 pub mod tables;
 pub mod vectors;
 
+use crate::cluster::operator::procedures::swaps;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use futures_util::future::{BoxFuture, join_all};
@@ -47,6 +48,7 @@ pub const WORKLOADS: &[Workload] = &[
     basic::MOVED_TABLE,
     basic::ROAMING_TABLE,
     orders::ORDERS_TABLE,
+    swaps::SWAPPED_TABLES,
 ];
 
 /// The results of tasks. A task that panics has none, and the runtime reports the panic.
