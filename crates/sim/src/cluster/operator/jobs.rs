@@ -166,7 +166,8 @@ async fn await_end(operator: &Session, client: &mut Client, describe: (Operation
     let job = await_response(operator, client, describe, ended).await;
     let journal = &operator.world.journal;
     journal.note(format_args!("a job has ended: {:?}", job.get("FailureCode")));
-    let is_complete = job.get("FailureCode").is_none() && job["BulkOperationStatus"] != "CANCELLED";
+    let is_complete =
+        job.get("FailureCode").is_none() && job[format!("{kind}Status")] != "CANCELLED";
     if is_complete && job["ProcessedItemCount"] != OBJECTS * ROWS_PER_OBJECT {
         journal.violation("job-writes", format!("the count of rows is wrong in {job}"));
     }

@@ -121,6 +121,13 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
     }
 }
 
+/// Whether the operator has asked to cancel the restore of a table, and that table is gone.
+pub(super) fn was_restore_cancelled(world: &World, region: usize, name: &str) -> bool {
+    world.was_cancellation_requested(&format!("restore/{}/{name}", REGIONS[region]))
+        && world.hosts_of(region).iter().all(|host| host.is_ready())
+        && world.table(region, name).is_none()
+}
+
 /// Waits for a table that is being restored, compares it with the history of its source, and deletes it.
 pub(super) async fn check_restored(
     operator: &Session,
@@ -130,13 +137,8 @@ pub(super) async fn check_restored(
     at_ms: u64,
 ) {
     let world = &operator.world;
-    let is_gone = || {
-        world.hosts_of(region).iter().all(|host| host.is_ready())
-            && world.table(region, name).is_none()
-    };
-    let operation = format!("restore/{}/{name}", REGIONS[region]);
     let restored = loop {
-        if world.was_cancellation_requested(&operation) && is_gone() {
+        if was_restore_cancelled(world, region, name) {
             return;
         }
         let is_filled = world.table(region, name).is_some_and(|table| table.serves());

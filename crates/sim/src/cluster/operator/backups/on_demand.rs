@@ -78,8 +78,16 @@ impl Archivist {
             (Arc::clone(&self.world), format!("backup{}", self.world.next_number()));
         let body = json!({"TableName": self.table, "BackupName": name});
         let exists = || find(&world, |it| it.name == name).is_some();
-        ensure(&self.operator, &mut self.client, (Operation::CreateBackup, body), exists).await;
-        world.journal.event(Event::OnDemandBackup, &name);
+        let mut is_requested = false;
+        while find(&world, |it| it.name == name && it.is_available()).is_none() {
+            if !is_requested || world.was_cancellation_requested("backup/") && !exists() {
+                let request = (Operation::CreateBackup, body.clone());
+                ensure(&self.operator, &mut self.client, request, exists).await;
+                world.journal.event(Event::OnDemandBackup, &name);
+                is_requested = true;
+            }
+            self.operator.wait(format!("{name} is not available")).await;
+        }
         self.await_backup(|it| it.name == name).await
     }
 

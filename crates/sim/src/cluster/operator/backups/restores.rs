@@ -4,7 +4,9 @@
 use super::{Archivist, milliseconds, seconds};
 use crate::cluster::hosts::host::VAULT;
 use crate::cluster::operator::session::decode;
-use crate::cluster::operator::tables::{check_restored, delete_restored, history_at};
+use crate::cluster::operator::tables::{
+    check_restored, delete_restored, history_at, was_restore_cancelled,
+};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::accounts;
 use meridian_admin::backend::{AdminCall, AdminError};
@@ -197,6 +199,9 @@ impl Archivist {
     pub(super) async fn check_table(&mut self, name: &str, may_fail: bool) -> Option<Vec<Value>> {
         let home = self.world.plan.home;
         let (at_ms, items) = loop {
+            if was_restore_cancelled(&self.world, home, name) {
+                return None;
+            }
             let table = self.world.table(home, name);
             let restore = table.as_ref().and_then(|table| table.restore.as_ref());
             let failure = restore.and_then(|restore| restore.failures.values().next());
