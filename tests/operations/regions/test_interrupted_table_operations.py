@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import signal
+import subprocess
 import threading
 import time
 
@@ -270,6 +271,33 @@ def test_a_repeated_restore_waits_for_the_running_one(program, folder):
                 cluster.admin(*restore, *other)
         assert cluster.admin(*restore)["status"] == "Active"
         assert all_items(cluster.endpoint(), table="copy") == ITEMS
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_restore_that_is_killed_while_it_prints_can_be_repeated(program, folder):
+    with playground(program, folder, regions=1) as cluster:
+        fill(cluster, TABLE)
+        node, restore = nodes(cluster)[1], ("restore", "--backup", TABLE, "copy")
+        insist(cluster.endpoint(), "CreateBackup", {"TableName": TABLE, "BackupName": "first"})
+        until("the backup is available", lambda: not running(operations(node), "backup"))
+        unread, full = os.pipe2(os.O_NONBLOCK)
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                os.write(full, b"x")
+        os.set_blocking(full, True)
+        words = [cluster.program, "admin", "--endpoint", node["admin"], *restore]
+        with subprocess.Popen(words, stdout=full) as command:
+            try:
+                until("it is restored", lambda: describe(cluster, "copy")["TableStatus"] == "ACTIVE")
+                time.sleep(3)
+                assert command.poll() is None
+            finally:
+                command.kill()
+        os.close(unread)
+        os.close(full)
+        assert cluster.admin(*restore)["status"] == "Active"
+        with pytest.raises(OSError, match="has completed"):
+            cluster.admin(*restore)
 
 
 @pytest.mark.soak(minutes=2)

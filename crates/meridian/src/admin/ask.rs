@@ -2,6 +2,7 @@
 
 use super::AdminArgs;
 use super::args::AdminCommand;
+use super::receipts::Receipts;
 use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
 use meridian_admin::calls::{self, Call};
@@ -40,6 +41,7 @@ pub(super) struct Cluster {
     /// Signs the calls, in place of the secret.
     key: Option<AccessKey>,
     time: Duration,
+    pub(super) receipts: Receipts,
 }
 
 impl Cluster {
@@ -61,6 +63,7 @@ impl Cluster {
             secret,
             key: args.access_key_file.as_deref().map(AccessKey::read).transpose()?,
             time: args.timeout,
+            receipts: Receipts::default(),
         };
         match (&shell.cluster, args.endpoint.is_empty()) {
             (Some(file), _) => {

@@ -19,6 +19,7 @@ mod identities;
 mod membership;
 mod operations;
 mod partitions;
+mod receipts;
 mod show;
 mod status;
 mod tables;
@@ -46,6 +47,12 @@ use upgrade::UpgradeCommand;
 /// Does what is asked and prints the answer.
 pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
     let cluster = Cluster::find(args, shell).await?;
+    let result = execute(cluster.clone(), args, shell).await;
+    receipts::send(&cluster).await;
+    result
+}
+
+async fn execute(cluster: Cluster, args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
     let answer = match &args.command {
         AdminCommand::Status { check, strict, watch } => {
             let check = check.then_some(status::Check { is_strict: *strict });

@@ -1,6 +1,7 @@
 //! `admin partition`: lists and splits the partitions of a table.
 
 use super::ask::{self, Cluster};
+use super::receipts::Receipt;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use meridian_admin::calls;
@@ -44,13 +45,13 @@ pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow
 
 /// Has the cluster split every partition, and waits. The timeout applies to each partition.
 async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
-    let send = async |number: Option<u64>, acknowledge: bool| {
-        let request = TableSplitRequest { table: table.to_owned(), number, acknowledge };
+    let send = async |number: Option<u64>| {
+        let request = TableSplitRequest { table: table.to_owned(), number, acknowledge: false };
         cluster.change(&calls::split_table(&request), None).await
     };
-    let (mut split, mut advanced) = (send(None, false).await?, Instant::now());
+    let (mut split, mut advanced) = (send(None).await?, Instant::now());
     while split.state == OperationState::Running {
-        let failure = match send(Some(split.number), false).await {
+        let failure = match send(Some(split.number)).await {
             Ok(latest) if latest == split => "no partition was split in time".to_owned(),
             Ok(latest) => {
                 (split, advanced) = (latest, Instant::now());
@@ -68,11 +69,7 @@ async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
             );
         }
     }
-    if let Err(error) = send(Some(split.number), true).await {
-        eprintln!(
-            "warning: the next split of table {table} may only report this one again: {error:#}"
-        );
-    }
+    cluster.receipts.add(Receipt::TableSplit { table: table.to_owned(), number: split.number });
     if split.state != OperationState::Completed {
         let (done, rest) = (split.splits.len(), &split.pending);
         bail!(

@@ -3,6 +3,7 @@
 use super::args::SourceArgs;
 use super::restore::{progress_bar, with_hint};
 use crate::admin::ask::{self, Cluster};
+use crate::admin::receipts::Receipt;
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{
@@ -59,9 +60,7 @@ pub(super) async fn run(
         }
     }
     bar.finish_and_clear();
-    if let Err(error) = cluster.first(&calls::acknowledge_restore_job(&job.id)).await {
-        eprintln!("warning: repeating this command may only report the same outcome: {error:#}");
-    }
+    cluster.receipts.add(Receipt::RestoreJob(job.id.clone()));
     if job.state == OperationState::Cancelled {
         bail!("the operation was cancelled: {}", job.progress);
     }

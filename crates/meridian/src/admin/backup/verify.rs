@@ -50,6 +50,7 @@ pub(super) async fn run(cluster: &Cluster, args: &VerifyArgs, shell: &Shell) -> 
             Ok((answer, _)) => output::result(shell.output, &answer, crate::admin::show::text),
             Err(error) => output::failed(shell.output, &error),
         }
+        crate::admin::receipts::send(cluster).await;
         tokio::time::sleep(every).await;
         output::another();
     }

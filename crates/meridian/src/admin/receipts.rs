@@ -1,0 +1,44 @@
+//! Acknowledges the outcomes of long operations after they have been printed.
+//!
+//! The cluster reports an outcome to a repeated command until it is acknowledged. A command that is killed before it
+//! prints must therefore not have acknowledged it.
+
+use super::ask::Cluster;
+use meridian_admin::calls;
+use meridian_admin::types::{RestoreJobId, TableSplitRequest};
+use std::sync::{Arc, Mutex};
+
+pub(super) enum Receipt {
+    RestoreJob(RestoreJobId),
+    TableSplit { table: String, number: u64 },
+}
+
+/// The outcomes that a command has received and not yet acknowledged.
+#[derive(Clone, Default)]
+pub(super) struct Receipts(Arc<Mutex<Vec<Receipt>>>);
+
+impl Receipts {
+    pub(super) fn add(&self, receipt: Receipt) {
+        self.0.lock().expect("no holder panics").push(receipt);
+    }
+}
+
+pub(super) async fn send(cluster: &Cluster) {
+    let receipts = std::mem::take(&mut *cluster.receipts.0.lock().expect("no holder panics"));
+    for receipt in receipts {
+        let sent = match receipt {
+            Receipt::RestoreJob(id) => {
+                cluster.first(&calls::acknowledge_restore_job(&id)).await.map(drop)
+            }
+            Receipt::TableSplit { table, number } => {
+                let request = TableSplitRequest { table, number: Some(number), acknowledge: true };
+                cluster.change(&calls::split_table(&request), None).await.map(drop)
+            }
+        };
+        if let Err(error) = sent {
+            eprintln!(
+                "warning: repeating this command may only report the same outcome: {error:#}"
+            );
+        }
+    }
+}
