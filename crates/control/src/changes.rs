@@ -36,7 +36,7 @@ impl RegionState {
     pub fn changed_since(&self, before: &RegionState) -> Changed {
         let is_same = self.region == before.region
             && self.nodes == before.nodes
-            && self.jobs == before.jobs
+            && self.jobs.exports == before.jobs.exports
             && self.backlogs == before.backlogs;
         if !is_same {
             return Changed::All;

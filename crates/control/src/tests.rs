@@ -4,6 +4,7 @@
 //! change: a changed format gets a version, a reader for the old one and files of its own.
 
 mod bulk_puts;
+mod cancellations;
 mod delivery_samples;
 mod fencing_samples;
 mod model;

@@ -56,6 +56,16 @@ impl ExportLayout {
         format!("{}{}/{name}", self.root, self.id)
     }
 
+    /// The folder with the manifests, and with the data files of a full export.
+    pub fn folder(&self) -> String {
+        format!("{}{}", self.root, self.id)
+    }
+
+    /// The folder in which an incremental export has its data files, among those of other exports.
+    pub fn shared_folder(&self) -> Option<String> {
+        self.incremental.then(|| format!("{}data", self.root))
+    }
+
     /// The empty object that says that the bucket can be written to.
     pub fn started(&self) -> String {
         self.own("_started")

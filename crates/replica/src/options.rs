@@ -122,6 +122,8 @@ pub struct Options {
     pub auto_fail_ms: Option<u64>,
     /// The replicas of a node that has been unreachable for longer are recreated on other nodes.
     pub repair_delay_ms: u64,
+    /// How long an operation may make no progress before it is given up.
+    pub operation_deadline: Duration,
     /// Combined rate of the snapshots that this node sends; 0 for no limit.
     pub snapshot_bytes_per_s_max: u64,
     /// How long a start waits for each peer while it checks whether its data directory was rolled back.

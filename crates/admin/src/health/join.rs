@@ -34,6 +34,7 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     }
     whole.partitions.extend(other.partitions);
     whole.unrouted_partitions.extend(other.unrouted_partitions);
+    whole.stalled_operations.extend(other.stalled_operations);
     whole.rpo_limits.extend(other.rpo_limits);
     whole.trimmed_streams.extend(other.trimmed_streams);
     whole.identities.extend(other.identities);

@@ -7,6 +7,7 @@ mod evidence;
 #[cfg(test)]
 mod fixtures;
 mod join;
+mod operations;
 pub mod plans;
 pub mod problems;
 pub mod replicas;

@@ -41,6 +41,9 @@ pub struct Operation {
     /// The node that executes an operation on a region.
     pub executor: Option<u64>,
     pub cancellable: bool,
+    /// For how long it has made no progress, once that is unusual.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +62,14 @@ impl Operations {
         let mut operations: Vec<_> =
             responses.into_iter().flat_map(|response| response.operations).collect();
         operations.sort_by(|one, other| one.id.cmp(&other.id));
-        operations.dedup_by(|later, first| later.id == first.id);
+        operations.dedup_by(|later, first| {
+            let is_same = later.id == first.id;
+            // Only the operation's own region knows of a stall.
+            if is_same && later.stalled_ms > first.stalled_ms && later.state == first.state {
+                std::mem::swap(later, first);
+            }
+            is_same
+        });
         operations.sort_by_key(|it| {
             (it.state != OperationState::Running, std::cmp::Reverse(it.ended_ms))
         });

@@ -92,10 +92,17 @@ pub(crate) fn describe(region: &str, record: &BulkRecord) -> Vec<u8> {
     usage(shown.key("BulkOperationUsage"), record);
     optional(&mut shown, "ClientToken", request.token.as_deref());
     shown.number("FailedItemCount", progress.failed_items);
-    let cancelled = (record.is_cancelled && record.ended_ms.is_some()).then_some(CANCELLED);
+    let cancelled = record.is_cancelled.then_some(CANCELLED);
     let failed = record.failure.as_ref().map(|it| (it.code.as_str(), it.message.as_str()));
-    if let Some((code, message)) = cancelled.or(failed) {
-        shown.text("FailureCode", code).text("FailureMessage", message);
+    if let Some((code, message)) = cancelled.or(failed).filter(|_| record.ended_ms.is_some()) {
+        let message = match progress.uncounted_items_max {
+            0 => message.to_owned(),
+            rows => format!(
+                "{}. Up to {rows} rows after those in ProcessedItemCount may also have been written.",
+                message.trim_end_matches('.')
+            ),
+        };
+        shown.text("FailureCode", code).text("FailureMessage", &message);
     }
     input(shown.key("InputS3Configuration"), request);
     if let Some(units) = request.write_units_per_s_max {

@@ -3,7 +3,7 @@
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
 use meridian_control::region::{
-    BucketPlace, ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
+    BucketPlace, Failure, ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
 };
 use meridian_control::table::TableDefinition;
 use meridian_interchange::{Compression, CsvOptions, Format};
@@ -74,7 +74,10 @@ pub fn format(format: &ImportFormat, compression: ImportCompression) -> (Format,
 
 /// Returns `ImportStatus`.
 pub fn status(import: &ImportRecord) -> &'static str {
+    let is_cancelled = import.failure.as_ref().is_some_and(Failure::is_cancellation);
     match &import.ended {
+        None if is_cancelled => "CANCELLING",
+        Some(_) if is_cancelled => "CANCELLED",
         None => "IN_PROGRESS",
         Some((_, None)) => "COMPLETED",
         Some((_, Some(_))) => "FAILED",
@@ -144,7 +147,8 @@ pub fn describe(context: &RequestContext, import: &ImportRecord) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     let mut answer = Object::open(&mut out);
     let mut shown = Object::open(answer.key("ImportTableDescription"));
-    let (request, counts) = (&import.request, import.counts.unwrap_or_default());
+    let (request, counts) =
+        (&import.request, import.counts.or(import.progress).unwrap_or_default());
     if let Some(token) = &request.token {
         shown.text("ClientToken", token);
     }

@@ -317,6 +317,7 @@ mod tests {
                 filter: None,
             },
             ended: None,
+            files: Default::default(),
         }
     }
 

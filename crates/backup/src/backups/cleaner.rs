@@ -50,6 +50,8 @@ pub struct Cleaner {
     node: Arc<Archive>,
     /// The deleted backups whose objects are gone from the archive.
     removed: BTreeSet<BackupId>,
+    /// The aborted backups whose objects were deleted once. They are deleted again when no upload can be in flight.
+    swept: BTreeSet<BackupId>,
     deleted_copies: DeletedCopies,
     vaults: Subtasks<String>,
 }
@@ -57,7 +59,7 @@ pub struct Cleaner {
 impl Cleaner {
     pub fn new(node: Arc<Archive>) -> Self {
         let (deleted_copies, vaults) = (DeletedCopies::default(), Subtasks::default());
-        Cleaner { node, removed: BTreeSet::new(), deleted_copies, vaults }
+        Cleaner { node, removed: BTreeSet::new(), swept: BTreeSet::new(), deleted_copies, vaults }
     }
 
     /// Returns the last error; one backup that fails does not delay the others.
@@ -66,15 +68,22 @@ impl Cleaner {
         let now_ms = self.node.options.clock.now_ms();
         for backup in state.all_backups().values() {
             let command = if backup.deleting {
-                if !self.removed.contains(&backup.id)
+                let is_early = backup.awaits_late_uploads(now_ms);
+                let done = if is_early { &mut self.swept } else { &mut self.removed };
+                if !done.contains(&backup.id)
                     && let Err(why) = remove(&self.node, backup).await
                 {
                     tracing::warn!(backup = backup.id.0, %why, "cannot remove a backup's objects yet");
                     outcome = Err(why);
                     continue;
                 }
-                self.removed.insert(backup.id);
-                if backup.copies.keys().any(|vault| self.deleted_copies.is_pending(backup, vault)) {
+                done.insert(backup.id);
+                if is_early
+                    || backup
+                        .copies
+                        .keys()
+                        .any(|vault| self.deleted_copies.is_pending(backup, vault))
+                {
                     continue;
                 }
                 Command::Backup(BackupCommand::Gone { backup: backup.id })
@@ -103,6 +112,7 @@ impl RegionTask for Cleaner {
         let state = self.node.control.region_state();
         let backups = state.all_backups();
         self.removed.retain(|id| backups.contains_key(id));
+        self.swept.retain(|id| backups.contains_key(id));
         self.deleted_copies.lock().retain(|(id, _)| backups.contains_key(id));
         let vaults = backups.values().filter(|it| it.deleting).flat_map(|it| it.copies.keys());
         self.vaults.reconcile(vaults.cloned(), |vault| {

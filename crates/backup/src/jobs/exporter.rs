@@ -11,12 +11,14 @@
 use crate::archive::Archive;
 use crate::jobs::data_files::{DataFiles, Selection};
 use crate::jobs::files::Files;
+use crate::jobs::steps::Steps;
 use crate::jobs::{Attempts, Stop};
 use crate::objects::{ObjectError, Objects};
 use crate::restore::reading::{PartitionReader, archived_times};
 use meridian_api::import_export::exports;
 use meridian_api::import_export::filter::ExportFilter;
 use meridian_archive::{ArchiveError, KeyHistory, Lineage, Part, Subject, TableMeta};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, ExportCommand, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
@@ -57,6 +59,7 @@ pub struct Exporter {
     /// In which term it leads the region group.
     pub term: u64,
     pub export: ExportRecord,
+    pub steps: Steps,
 }
 
 /// What is exported, with times that the archive can bring back.
@@ -112,10 +115,7 @@ impl Exporter {
     }
 
     async fn attempt(&self, objects: &mut Option<Arc<Objects>>) -> Result<ExportOutcome, Stop> {
-        let to = &self.export.request.to;
-        let (node, bucket) = (Arc::clone(&self.node), to.bucket.clone());
-        let opened = rt::blocking(move || node.buckets.to_write(&bucket)).await;
-        let files = Files::of(to, opened, &self.node.bucket_traffic)?;
+        let files = Files::to_write(&self.node, &self.export.request.to).await?;
         let layout = exports::layout(&self.export);
         files.try_put(&layout.started(), Vec::new()).await?;
         if objects.is_none() {
@@ -132,12 +132,24 @@ impl Exporter {
         let old_images = matches!(times, Times::Incremental { old_images: true, .. });
         let selection = Selection { filter, key: definition.key, old_images };
         let mut data = DataFiles::new(&files, &layout, selection);
-        for part in lineage.parts_at(times.last_read_ms()) {
-            if let Some(part) = part.within(&range) {
-                write_part(objects, &part, times, &mut data).await?;
-            }
+        let parts = lineage.parts_at(times.last_read_ms());
+        let parts: Vec<Part> = parts.into_iter().filter_map(|part| part.within(&range)).collect();
+        self.announce(&parts).await?;
+        for part in &parts {
+            write_part(objects, part, times, &mut data, &self.steps).await?;
         }
         self.end(&files, &layout, &data, times.last_ms()).await
+    }
+
+    /// Records what identifies the data files of an incremental export among those of others.
+    async fn announce(&self, parts: &[Part]) -> Result<(), Stop> {
+        let is_allowed = self.node.feature_level().allows(Feature::Cancellation);
+        if !is_allowed || !exports::is_incremental(&self.export) {
+            return Ok(());
+        }
+        let partitions = parts.iter().map(|part| part.partition.0).collect();
+        let writing = Command::Export(ExportCommand::Writing { id: self.export.id, partitions });
+        self.node.propose_in_term(self.term, &writing).await.map_err(Stop::again)
     }
 
     /// Waits until the archive has all of the time; gives what the table was then.
@@ -225,6 +237,7 @@ async fn write_part(
     part: &Part,
     times: Times,
     data: &mut DataFiles<'_>,
+    steps: &Steps,
 ) -> Result<(), Stop> {
     let mut open = data.open(part.partition);
     match times {
@@ -233,6 +246,7 @@ async fn write_part(
             while let Some(keys) = reader.next_batch().await? {
                 let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
                 open = data.add(open, items, Selection::add_item).await?;
+                steps.advance();
             }
         }
         Times::Incremental { from_ms, to_ms, .. } => {
@@ -240,6 +254,7 @@ async fn write_part(
             while let Some(keys) = reader.next_batch().await? {
                 let changes = keys.into_iter().filter_map(KeyHistory::into_difference).collect();
                 open = data.add(open, changes, Selection::add_change).await?;
+                steps.advance();
             }
         }
     }

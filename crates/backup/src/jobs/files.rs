@@ -7,12 +7,14 @@
 //!
 //! Tested below and by `cluster_tests/backup/jobs.rs`.
 
+use crate::archive::Archive;
 use crate::buckets::BucketError;
 use crate::jobs::Stop;
 use crate::store::{Retry, Store, StoreError, Traffic, Wanted, is_denied, is_missing_bucket};
 use bytes::Bytes;
 use meridian_api::import_export::imports::NO_SUCH_BUCKET;
 use meridian_control::region::BucketPlace;
+use meridian_runtime as rt;
 use meridian_wire::arn::ACCOUNT_ID;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, PutMode};
@@ -86,6 +88,13 @@ impl Files {
         Files { store: Store::new(store, Traffic::new(tests::STALL_TIMEOUT)) }
     }
 
+    /// Opens the bucket of an export.
+    pub async fn to_write(node: &Arc<Archive>, place: &BucketPlace) -> Result<Self, Stop> {
+        let (archive, bucket) = (Arc::clone(node), place.bucket.clone());
+        let opened = rt::blocking(move || archive.buckets.to_write(&bucket)).await;
+        Files::of(place, opened, &node.bucket_traffic)
+    }
+
     /// The objects of a bucket that was opened. All buckets belong to the one account.
     pub fn of(
         place: &BucketPlace,
@@ -126,6 +135,15 @@ impl Files {
             self.store.list(&folder.unwrap_or_default(), None, select).await.map_err(stop)?;
         found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
         Ok(found)
+    }
+
+    /// The names of all objects in a folder, including the empty ones.
+    pub async fn names(&self, folder: &str) -> Result<Vec<Path>, Stop> {
+        self.store.list(&path(folder)?, None, |meta| Some(meta.location)).await.map_err(stop)
+    }
+
+    pub async fn delete(&self, paths: Vec<Path>) -> Result<(), Stop> {
+        self.store.delete(paths).await.map_err(stop)
     }
 
     /// Begins to read an object; none where it is gone.

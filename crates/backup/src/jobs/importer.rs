@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - The table stays CREATING until all readable data is in it. Nothing else writes to it before
-//!   then, so an import can be restarted.
+//! - The table stays CREATING until all readable data is in it and in its indexes. Nothing else writes
+//!   to it before then, so an import can be restarted.
 //! - The partitions refuse its writes before the table serves, because a deposed leader may still be sending them. Below
 //!   `Feature::JobFences`, those can only recreate deleted items, because no existing item is overwritten.
 //! - A row is counted once, as imported or as an error. It counts as imported only if its partition
@@ -13,12 +13,14 @@
 
 use crate::archive::Archive;
 use crate::jobs::files::Files;
+use crate::jobs::steps::Steps;
 use crate::jobs::{Attempts, OBJECTS_MAX, Stop};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_api::backend::BackendError;
 use meridian_api::import_export::imports;
 use meridian_base::{JobToken, Position};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, Failure, ImportCommand, ImportCompression, ImportCounts, ImportRecord, Refusal,
 };
@@ -28,11 +30,14 @@ use meridian_interchange::{ErrorReport, IMPORT_ERRORS_FOLDER, ObjectReader, Row,
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use object_store::path::Path;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The assumed size of the items in a compressed file, as a multiple of its size.
 const COMPRESSION_RATIO: u64 = 3;
@@ -40,12 +45,13 @@ const COMPRESSION_RATIO: u64 = 3;
 const IN_FLIGHT_MAX: usize = 64;
 /// How long a write is tried again while its partition has no leader or no room.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between attempts to write an item, and between checks of the indexes.
+/// Interval between attempts to write an item, and between the first checks of the indexes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the table waits for its global indexes: one that cannot take more, as on a full disk, must not
-/// keep the table from being deleted.
+/// Interval between reports of the counts, and the longest one between checks of the indexes.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the table waits for its global indexes below `Feature::Cancellation`, where nothing else ends the wait.
 const INDEXES_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long the end of an import waits for its table to serve.
+/// How long the end of an import waits for its table to serve, or to be deleted.
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One import.
@@ -55,6 +61,9 @@ pub struct Importer {
     pub term: u64,
     pub token: Option<JobToken>,
     pub import: ImportRecord,
+    pub steps: Steps,
+    /// The counts of the current attempt.
+    pub counts: watch::Sender<ImportCounts>,
 }
 
 /// What was read so far.
@@ -76,20 +85,23 @@ impl Importer {
     async fn run(self) {
         let id = self.import.id;
         let (counts, failure) = match self.import.counts {
-            // A leader before this one has filled the table, or has failed to.
+            // It was aborted, or an earlier leader has filled the table or has failed to.
             Some(counts) => (counts, self.import.failure.clone()),
             None => {
-                let (counts, failure) = self.fill().await;
-                self.node.fence_ending_job(self.import.table, self.term).await;
-                if failure.is_none() {
-                    let _ = rt::timeout(INDEXES_TIMEOUT, self.await_indexes()).await;
+                let (Progress { counts, report }, failure) = tokio::select! {
+                    biased;
+                    filled = self.fill_with_indexes() => filled,
+                    never = self.report_counts() => match never {},
+                };
+                if let Some(report) = report.finish() {
+                    self.report(report).await;
                 }
                 self.filled(counts, failure.clone()).await;
                 (counts, failure)
             }
         };
         let failure = failure.or_else(|| rows_failed(counts));
-        self.await_active().await;
+        self.await_table().await;
         let at_ms = self.node.options.clock.now_ms();
         tracing::info!(%id, ?failure, "an import has ended");
         self.node
@@ -97,8 +109,34 @@ impl Importer {
             .await;
     }
 
+    async fn fill_with_indexes(&self) -> (Progress, Option<Failure>) {
+        let filled = self.fill().await;
+        self.node.fence_ending_job(self.import.table, self.term).await;
+        if self.node.feature_level().allows(Feature::Cancellation) {
+            self.await_indexes().await;
+        } else if filled.1.is_none() {
+            let _ = rt::timeout(INDEXES_TIMEOUT, self.await_indexes()).await;
+        }
+        filled
+    }
+
+    /// Records the counts for DescribeImport.
+    async fn report_counts(&self) -> Infallible {
+        let mut reported = ImportCounts::default();
+        loop {
+            rt::sleep(REPORT_INTERVAL).await;
+            let (id, counts) = (self.import.id, *self.counts.borrow());
+            if counts != reported && self.node.feature_level().allows(Feature::Cancellation) {
+                let progress = Command::Import(ImportCommand::Progress { id, counts });
+                if self.node.propose_in_term(self.term, &progress).await.is_ok() {
+                    reported = counts;
+                }
+            }
+        }
+    }
+
     /// Tries until all is read. What is in the table when it fails stays there, as on the service.
-    async fn fill(&self) -> (ImportCounts, Option<Failure>) {
+    async fn fill(&self) -> (Progress, Option<Failure>) {
         let mut attempts = Attempts::of(self.import.id);
         let mut furthest = Progress::default();
         let failure = loop {
@@ -113,10 +151,7 @@ impl Importer {
                 break Some(failure);
             }
         };
-        if let Some(report) = furthest.report.finish() {
-            self.report(report).await;
-        }
-        (furthest.counts, failure)
+        (furthest, failure)
     }
 
     async fn report(&self, report: Vec<u8>) {
@@ -139,12 +174,12 @@ impl Importer {
             .await;
     }
 
-    /// Waits until the table serves, so that it does when the import is seen to have ended.
-    async fn await_active(&self) {
+    /// Waits until the table serves, or is gone if the import was aborted, so that a client who sees the end finds it so.
+    async fn await_table(&self) {
         let mut state = self.node.control.watch_region();
         let settled = state.wait_for(|state| {
             let table = state.table_by_id(self.import.table);
-            table.is_none_or(|table| table.status != TableStatus::Creating)
+            table.is_none_or(|it| !self.import.is_aborted && it.status != TableStatus::Creating)
         });
         let _ = rt::timeout(ACTIVE_TIMEOUT, settled).await;
     }
@@ -152,37 +187,47 @@ impl Importer {
     /// Waits until the global indexes have all that is in the table, so that they do when the import is seen
     /// to have ended.
     async fn await_indexes(&self) {
-        while self.is_index_behind().await {
-            rt::sleep(RETRY_INTERVAL).await;
+        let (mut backoff, mut indexed_max) = (Backoff::new(RETRY_INTERVAL, REPORT_INTERVAL), 0);
+        while let Some(indexed) = self.indexed_while_behind().await {
+            if indexed > indexed_max {
+                indexed_max = indexed;
+                self.steps.advance();
+            }
+            backoff.wait().await;
         }
     }
 
-    /// True while an index is not ACTIVE or lacks a change. Partitions of which no node tells are left out.
-    async fn is_index_behind(&self) -> bool {
+    /// The number of changes that the indexes have taken; `None` once all are ACTIVE and known to lack no change.
+    async fn indexed_while_behind(&self) -> Option<u64> {
         let state = self.node.control.region_state();
-        let table = state.table_by_id(self.import.table);
         // It may be gone, or another leader may have ended the import.
-        let Some(table) = table.filter(|table| table.status == TableStatus::Creating) else {
-            return false;
-        };
-        let indexes = table.definition.global_indexes.iter().map(|wanted| {
+        let table =
+            state.table_by_id(self.import.table).filter(|it| it.status == TableStatus::Creating)?;
+        let wanted = &table.definition.global_indexes;
+        if wanted.is_empty() {
+            return None;
+        }
+        let known = self.node.contents(table.partitions.clone()).await;
+        let indexed = known.values().flat_map(|contents| contents.indexed.values()).sum();
+        let indexes = wanted.iter().map(|wanted| {
             let index = table.index(&wanted.index.name)?;
             (index.status == IndexStatus::Active).then_some(index.id.0)
         });
-        let Some(indexes) = indexes.collect::<Option<Vec<u64>>>() else { return true };
-        if indexes.is_empty() {
-            return false;
-        }
-        // The replica that tells may be behind its leader, who says where the changes end.
+        let Some(indexes) = indexes.collect::<Option<Vec<u64>>>() else { return Some(indexed) };
+        // The replica that reports may be behind its leader, which knows where the changes end.
         let end = ItemRequest::Changes(Position(0), 0);
-        for (partition, contents) in self.node.contents(table.partitions.clone()).await {
-            let told = self.node.items.at_partition(table.id, partition, &end).await;
-            let Ok(ItemAnswer::Changes(told)) = told else { return true };
-            if indexes.iter().any(|index| contents.indexed.get(index) < Some(&told.end.0)) {
-                return true;
+        for partition in &table.partitions {
+            let response = self.node.items.at_partition(table.id, *partition, &end).await;
+            let (Some(contents), Ok(ItemAnswer::Changes(changes))) =
+                (known.get(partition), response)
+            else {
+                return Some(indexed);
+            };
+            if indexes.iter().any(|index| contents.indexed.get(index) < Some(&changes.end.0)) {
+                return Some(indexed);
             }
         }
-        false
+        None
     }
 
     async fn files(&self) -> Result<Files, Stop> {
@@ -254,6 +299,7 @@ impl Importer {
         let attributes = &self.import.request.definition.attributes;
         let mut reader = ObjectReader::new(&format, compression, attributes);
         let (mut in_flight, mut permit) = (FuturesUnordered::new(), None);
+        let earlier_bytes = progress.counts.bytes;
         let ended = loop {
             let bytes = match object.next().await {
                 Ok(bytes) => bytes,
@@ -264,6 +310,7 @@ impl Importer {
                 Some(bytes) => reader.push(bytes),
                 None => reader.finish(),
             };
+            progress.counts.bytes = earlier_bytes + reader.plain_bytes();
             for row in rows {
                 if in_flight.len() >= IN_FLIGHT_MAX
                     && let Some(done) = in_flight.next().await
@@ -285,7 +332,8 @@ impl Importer {
             let (index, written) = done?;
             self.count(progress, path, index, written);
         }
-        progress.counts.bytes += reader.plain_bytes();
+        progress.counts.bytes = earlier_bytes + reader.plain_bytes();
+        self.counts.send_replace(progress.counts);
         ended
     }
 
@@ -300,6 +348,8 @@ impl Importer {
                 progress.report.add(&arn, bucket, path.as_ref(), index, &error);
             }
         }
+        self.counts.send_replace(progress.counts);
+        self.steps.advance();
     }
 
     /// Writes the item of a row, by whoever leads its partition, unless there is one of its key.

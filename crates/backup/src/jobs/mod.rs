@@ -8,14 +8,17 @@
 //!
 //! Tested by `cluster_tests/backup/jobs.rs`.
 
+mod abandoned;
 mod bulk_put;
 mod data_files;
 mod exporter;
 mod fence;
 mod files;
 mod importer;
+mod steps;
 
 pub use bulk_put::Authorizer;
+pub use steps::JobSteps;
 
 use crate::archive::Archive;
 use async_trait::async_trait;
@@ -23,6 +26,7 @@ use exporter::Exporter;
 use importer::Importer;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_base::{TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
@@ -74,18 +78,24 @@ impl Stop {
 pub struct Jobs {
     node: Arc<Archive>,
     authorizer: Arc<dyn Authorizer>,
+    steps: JobSteps,
     exports: Subtasks<JobId>,
+    abandoned_exports: Subtasks<JobId>,
     imports: Subtasks<JobId>,
+    aborted_imports: Subtasks<JobId>,
     bulk_puts: Subtasks<JobId>,
 }
 
 impl Jobs {
-    pub fn new(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>) -> Self {
+    pub fn new(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>, steps: JobSteps) -> Self {
         Jobs {
             node,
             authorizer,
+            steps,
             exports: Subtasks::default(),
+            abandoned_exports: Subtasks::default(),
             imports: Subtasks::default(),
+            aborted_imports: Subtasks::default(),
             bulk_puts: Subtasks::default(),
         }
     }
@@ -102,13 +112,25 @@ impl RegionTask for Jobs {
         let (exports, imports) = (&state.jobs().exports, &state.jobs().imports);
         let unfinished = exports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
         self.exports.reconcile(due(unfinished, &self.exports), |id| {
-            Exporter { node: Arc::clone(node), term, export: exports[id].clone() }.start()
+            let (export, steps) = (exports[id].clone(), self.steps.begin(*id));
+            Exporter { node: Arc::clone(node), term, export, steps }.start()
         });
-        let unfinished = imports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
-        self.imports.reconcile(due(unfinished, &self.imports), |id| {
+        let abandoned = exports.values().filter(|job| job.files.are_abandoned).map(|job| job.id);
+        self.abandoned_exports.reconcile(abandoned, |id| {
+            Task::start_background(abandoned::clean(Arc::clone(node), term, exports[id].clone()))
+        });
+        let start = |id: &JobId| {
             let (node, import) = (Arc::clone(node), imports[id].clone());
-            Importer { token: node.job_token(term), node, term, import }.start()
-        });
+            let (token, steps) = (node.job_token(term), self.steps.begin(*id));
+            Importer { token, node, term, import, steps, counts: Default::default() }.start()
+        };
+        let unfinished = |is_aborted: bool| {
+            let unfinished = imports.values().filter(|job| job.ended.is_none());
+            unfinished.filter(move |job| job.is_aborted == is_aborted).map(|job| job.id)
+        };
+        self.imports.reconcile(due(unfinished(false), &self.imports), start);
+        // These only wait for the deletion of their tables, and need no turn.
+        self.aborted_imports.reconcile(unfinished(true), start);
         self.reconcile_bulk_puts(term, &state);
         Ok(Some(POLL_INTERVAL))
     }
@@ -121,7 +143,7 @@ impl Jobs {
             unfinished().map(|it| it.id).filter(|id| self.bulk_puts.contains(id)).collect();
         for record in unfinished() {
             // A cancellation does not wait for the operation's turn.
-            if wanted.len() < RUNNING_MAX || record.is_cancelled {
+            if wanted.len() < RUNNING_MAX || record.is_stopping() {
                 wanted.insert(record.id);
             }
         }
@@ -133,6 +155,7 @@ impl Jobs {
                 authorizer,
                 term,
                 record,
+                steps: self.steps.begin(*id),
             }))
         });
     }
@@ -209,7 +232,10 @@ impl Archive {
         request: ExportRequest,
     ) -> Result<ExportRecord, ChangeError> {
         let new = self.next_job();
-        let begin = ExportCommand::Begin { id: new, table, request };
+        let begin = match self.feature_level().allows(Feature::Cancellation) {
+            true => ExportCommand::Start { id: new, table, request },
+            false => ExportCommand::Begin { id: new, table, request },
+        };
         let id = self.begin_job(&Command::Export(begin)).await?;
         let export = self.control.region_state().jobs().exports.get(&id).cloned();
         let export = export.ok_or(ChangeError::Backend(BackendError::Internal))?;
@@ -225,7 +251,13 @@ impl Archive {
         let id = self.begin_job(&Command::Import(begin)).await?;
         let import = self.control.region_state().jobs().imports.get(&id).cloned();
         let import = import.ok_or(ChangeError::Backend(BackendError::Internal))?;
-        let begun = |import| ImportRecord { counts: None, failure: None, ended: None, ..import };
+        let begun = |import| ImportRecord {
+            counts: None,
+            progress: None,
+            failure: None,
+            ended: None,
+            ..import
+        };
         Ok(if id == new { begun(import) } else { import })
     }
 

@@ -161,6 +161,16 @@ pub enum Command {
     Import(ImportCommand),
     /// Requires `Feature::BulkPut`.
     BulkPut(super::BulkCommand),
+    /// This and the next command require `Feature::Cancellation`.
+    Note(super::OperationNote),
+    /// Begins to delete an index of a regional table, provided that it is still CREATING.
+    AbortIndex {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        #[serde(with = "stored::id")]
+        index: TableId,
+        at_ms: u64,
+    },
     /// All items of a table's partition are in an index.
     IndexFilled {
         /// The table that keeps the index's entries.

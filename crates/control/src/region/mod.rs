@@ -19,6 +19,7 @@ mod command;
 mod fencing;
 mod kinesis;
 mod local_settings;
+mod operation_notes;
 mod settings;
 mod split;
 mod streams;
@@ -39,8 +40,8 @@ pub use backup::bulk_puts::{
     BulkRecord, BulkRequest, BulkUsage, ObjectEnd,
 };
 pub use backup::jobs::{
-    BucketPlace, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFormat, ExportOutcome,
-    ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX, ImportCommand,
+    BucketPlace, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFiles, ExportFormat,
+    ExportOutcome, ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX, ImportCommand,
     ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX,
     JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
 };
@@ -60,6 +61,7 @@ pub use local_settings::{
     ExpectedPolicy, Insights, InsightsMode, LocalChange, LocalSettings, Recovery, ResourcePolicy,
     TAGS_MAX,
 };
+pub use operation_notes::{EarlyEnd, LATE_UPLOADS_MS, Mark, OperationNote, OperationNotes, Stall};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use split::partitions::{Discards, FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use split::tables::{SplitParent, TableSplit, TableSplitChange};
@@ -454,6 +456,8 @@ pub struct RegionState {
     /// By the table that has given up its name in a swap.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backlogs: BTreeMap<TableId, Backlog>,
+    #[serde(default, skip_serializing_if = "OperationNotes::is_empty")]
+    pub(crate) operation_notes: Shared<OperationNotes>,
 }
 
 stored::stored!(RegionState);

@@ -2,13 +2,14 @@
 //!
 //! `replica::tasks::supervisor` defines what a critical and a restartable task are.
 
+use crate::admin::operations::deadlines::Deadlines;
 use crate::auth::identities;
 use crate::encryption::rewrite;
 use crate::node::Node;
 use crate::streams::EnableRollover;
 use meridian_backup::backups::cleaner::Cleaner;
 use meridian_backup::bundles::sweeper;
-use meridian_backup::jobs::Jobs;
+use meridian_backup::jobs::{JobSteps, Jobs};
 use meridian_backup::plans::protection;
 use meridian_backup::plans::restore_tests::RestoreTests;
 use meridian_backup::plans::scheduler::Scheduler;
@@ -114,7 +115,12 @@ fn start_region_tasks(node: &Arc<Node>) {
     node.spawn_region_task("restore tests", &node.plans, RestoreTests::new);
     node.spawn_region_task("restore jobs", &node.restores, RestoreJobs::new);
     node.spawn_region_task("vault copies", archive, Copier::new);
-    node.spawn_region_task("exports and imports", node, |node| {
-        Jobs::new(Arc::clone(&node.archive), node)
+    let steps = JobSteps::default();
+    let watched = steps.clone();
+    node.spawn_region_task("exports and imports", node, move |node| {
+        Jobs::new(Arc::clone(&node.archive), node, steps.clone())
+    });
+    node.spawn_region_task("operation deadlines", node, move |node| {
+        Deadlines::new(node, watched.clone())
     });
 }

@@ -1,6 +1,7 @@
 //! Whole regions against each other: real nodes, groups and sockets, one node a region.
 
 mod backup;
+mod cancellation;
 mod comparison;
 mod delivery;
 mod faults;

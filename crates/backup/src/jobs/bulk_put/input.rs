@@ -23,7 +23,7 @@ use std::sync::Arc;
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
 /// The stored bytes that are parsed at a time. All their rows are held in memory, and zstd can expand them to 4 MiB.
 const PIECE_BYTES: usize = 128;
-const BATCH_ROWS_MAX: usize = 4096;
+pub const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 pub struct Input {

@@ -6,7 +6,7 @@
 //!
 //! Tested by `cluster_tests/backup/bulk_puts`.
 
-use super::input::Input;
+use super::input::{BATCH_ROWS_MAX, Input};
 use super::operation::Operation;
 use super::output::Output;
 use super::writer::{Outcome, Writer, validate, write_units};
@@ -35,11 +35,17 @@ pub struct Loader<'o> {
     output: Option<Output<'o>>,
     /// Whether an earlier attempt may have written the current batch.
     is_repeated: bool,
+    /// An upper bound of the rows that were sent to the table, counted from the start of the input.
+    sent_items: u64,
 }
 
 impl<'o> Loader<'o> {
     pub fn new(operation: &'o Operation) -> Self {
+        let checkpoint = &operation.record.progress;
+        // An earlier leader may have written one more batch.
+        let unknown = if checkpoint.input.is_some() { BATCH_ROWS_MAX as u64 } else { 0 };
         Loader {
+            sent_items: checkpoint.processed_items + unknown,
             operation,
             writer: Writer::new(operation),
             checkpoint: operation.record.progress.clone(),
@@ -70,8 +76,14 @@ impl<'o> Loader<'o> {
             self.commit(Some(end)).await?;
             self.is_repeated = false;
         }
+        self.sent_items = self.progress.processed_items;
         self.finish_output().await?;
         Ok(self.abandoned(&input))
+    }
+
+    /// How many rows after the counted ones may have been written.
+    pub fn uncounted_items_max(&self) -> u64 {
+        self.sent_items.saturating_sub(self.progress.processed_items)
     }
 
     /// Discards the counts and reports since the checkpoint.
@@ -128,13 +140,18 @@ impl<'o> Loader<'o> {
         let table = self.operation.check().await?;
         let mut rows: VecDeque<_> = rows.into_iter().map(|row| validate(&table, row)).collect();
         while !rows.is_empty() {
-            for outcome in self.writer.write_chunk(&mut rows, self.is_repeated).await? {
+            let (counted, sent) = (self.progress.processed_items, &mut self.sent_items);
+            let sending = |rows: u64| *sent = (*sent).max(counted + rows);
+            let outcomes = self.writer.write_chunk(&mut rows, self.is_repeated, sending).await?;
+            self.operation.steps.advance();
+            for outcome in outcomes {
                 self.count(&table, source_arn, &outcome);
                 if self.output.as_ref().is_some_and(Output::is_full) {
                     self.flush().await?;
                 }
             }
         }
+        self.sent_items = self.progress.processed_items;
         Ok(())
     }
 

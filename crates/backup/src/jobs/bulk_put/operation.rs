@@ -2,6 +2,7 @@
 
 use crate::archive::Archive;
 use crate::jobs::Stop;
+use crate::jobs::steps::Steps;
 use async_trait::async_trait;
 use meridian_api::BulkAccess;
 use meridian_api::import_export::bulk_puts::CANCELLED;
@@ -29,6 +30,7 @@ pub struct Operation {
     pub term: u64,
     /// The state in which this node found the operation.
     pub record: Shared<BulkRecord>,
+    pub steps: Steps,
 }
 
 impl Operation {
@@ -49,8 +51,12 @@ impl Operation {
     }
 
     fn target(&self, state: &RegionState) -> Result<Arc<TableRecord>, Stop> {
-        if state.bulk_puts().get(&self.record.id).is_some_and(|record| record.is_cancelled) {
+        let record = state.bulk_puts().get(&self.record.id);
+        if record.is_some_and(|record| record.is_cancelled) {
             return Err(Stop::failed(CANCELLED.0, CANCELLED.1));
+        }
+        if let Some(failure) = record.and_then(|record| record.failure.clone()) {
+            return Err(Stop::Failed(failure));
         }
         let table = state.tables().get(&self.record.request.table_name);
         let table = table.filter(|table| table.id == self.record.table && table.serves());
@@ -59,7 +65,7 @@ impl Operation {
         })
     }
 
-    /// Drops `work` if the operation is cancelled or its table is deleted.
+    /// Drops `work` if the operation is cancelled or aborted, or its table is deleted.
     pub(super) async fn interruptible<T>(
         &self,
         work: impl Future<Output = Result<T, Stop>>,

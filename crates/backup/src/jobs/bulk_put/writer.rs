@@ -10,6 +10,7 @@
 
 use super::operation::Operation;
 use crate::jobs::Stop;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use meridian_api::import_export::bulk_puts;
 use meridian_api::items::capacity::WRITE_UNIT_BYTES;
@@ -75,20 +76,22 @@ impl<'o> Writer<'o> {
     }
 
     /// Removes a chunk from the front of `rows`, and returns its outcomes in order. `is_repeated` means that an
-    /// earlier attempt may have written the rows.
+    /// earlier attempt may have written the rows. `sending` is called with their number before the first write.
     pub async fn write_chunk(
         &self,
         rows: &mut VecDeque<Validated>,
         is_repeated: bool,
+        sending: impl FnOnce(u64),
     ) -> Result<Vec<Outcome>, Stop> {
         let admission = &self.operation.node.hosting.admission;
         let chunk = take_chunk(rows, admission.chunk(CHUNK_MAX));
         if let Some(pacer) = &self.pacer {
             let units = chunk.iter().flatten().map(|write| write_units(put_bytes_of(write))).sum();
-            rt::sleep_until(pacer.reserve(units)).await;
+            self.operation.interruptible(rt::sleep_until(pacer.reserve(units)).map(Ok)).await?;
         }
         let _permit = admission.background(self.operation.record.table).await;
         let table = self.confirm().await?;
+        sending(chunk.len() as u64);
         let writes = chunk.into_iter().map(|row| self.write(&table, row, is_repeated));
         join_all(writes).await.into_iter().collect()
     }

@@ -13,7 +13,7 @@
 
 use crate::change_history::decreases_today;
 use crate::region::command::{CommandResult, Done, PartitionPlacement, Refusal};
-use crate::region::settings::IndexChange;
+use crate::region::settings::{IndexChange, TableSettings};
 use crate::region::{IndexRecord, RegionState, TableRecord};
 use crate::shared::Shared;
 use crate::table::{GlobalIndexDefinition, IndexStatus, TableDefinition, TableStatus, Throughput};
@@ -149,6 +149,18 @@ impl RegionState {
             record.backfilling = false;
         }
         Ok(Done::Table(index))
+    }
+
+    pub(crate) fn abort_index(&mut self, id: TableId, index: TableId, at_ms: u64) -> CommandResult {
+        let table = self.table_mut(id)?;
+        let is_meant = |one: &&IndexRecord| one.id == index && one.status == IndexStatus::Creating;
+        let record = table.indexes.iter().find(is_meant).filter(|_| !table.is_shared());
+        let indexes = vec![IndexChange::Delete(record.ok_or(Refusal::Stale)?.name().to_owned())];
+        table.definition =
+            TableSettings { indexes, ..TableSettings::default() }.applied_to(&table.definition);
+        let name = table.name.clone();
+        self.follow_index_definitions(&name, at_ms);
+        Ok(Done::Table(id))
     }
 
     /// Brings the records to what the definition says; those that it does not name begin to go.

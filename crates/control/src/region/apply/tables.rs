@@ -143,6 +143,8 @@ impl RegionState {
             Command::Export(command) => self.export(command),
             Command::Import(command) => self.import(command),
             Command::BulkPut(command) => self.change_bulk_put(command),
+            Command::AbortIndex { table, index, at_ms } => self.abort_index(*table, *index, *at_ms),
+            Command::Note(note) => self.note_operation(note),
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),

@@ -14,12 +14,13 @@
 //! - A backup is available only once every partition has everything that was committed at or before
 //!   its point in time, which is then final.
 //! - A table is not deleted while a backup of it is in progress.
-//! - A backup is not deleted while it is in progress or while a table is being restored from it.
+//! - A backup is not deleted while a table is being restored from it, and only `Abort` deletes one
+//!   that is in progress.
 //!
 //! Tested by `backup_tests.rs`.
 
 use crate::region::command::{CommandResult, Done, Refusal};
-use crate::region::{RegionState, ScheduledRun, TableRecord, VaultCopy};
+use crate::region::{LATE_UPLOADS_MS, RegionState, ScheduledRun, TableRecord, VaultCopy};
 use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{IndexStatus, TableDefinition, TableStatus};
@@ -60,7 +61,7 @@ pub struct BackupRecord {
     pub created_ms: u64,
     /// The moment that it holds, ms since the Unix epoch; may move until it is available.
     pub at_ms: u64,
-    /// When it goes by itself, ms since the Unix epoch.
+    /// When it goes by itself, ms since the Unix epoch. The record of an aborted backup stays until then.
     pub expires_ms: Option<u64>,
     #[serde(with = "stored::id")]
     pub table: TableId,
@@ -97,6 +98,12 @@ impl BackupRecord {
     /// True when it can be restored.
     pub fn is_available(&self) -> bool {
         self.parts.is_empty()
+    }
+
+    /// Whether it was aborted so recently that uploads of its writers may still arrive.
+    pub fn awaits_late_uploads(&self, now_ms: u64) -> bool {
+        let is_aborted = self.deleting && self.kind == BackupKind::User;
+        is_aborted && self.expires_ms.is_some_and(|ms| now_ms < ms)
     }
 
     /// It has every write that a region in service acknowledged up to this time.
@@ -172,6 +179,12 @@ pub enum BackupCommand {
         #[serde(with = "stored::id")]
         backup: BackupId,
     },
+    /// Begins to remove a user's backup that is in progress. Requires `Feature::Cancellation`.
+    Abort {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        at_ms: u64,
+    },
     /// The objects of a backup are removed.
     Gone {
         #[serde(with = "stored::id")]
@@ -238,6 +251,7 @@ impl RegionState {
                 self.backup_covered(*backup, *partition, *covered_ms)
             }
             BackupCommand::Delete { backup } => self.delete_backup(*backup),
+            BackupCommand::Abort { backup, at_ms } => self.abort_backup(*backup, *at_ms),
             BackupCommand::Gone { backup } => self.backup_gone(*backup),
         }
     }
@@ -369,6 +383,18 @@ impl RegionState {
             // A vault protects against deletions, so only the remains of unfinished copies go with the backup.
             backup.copies.retain(|_, copy| !copy.is_complete);
         }
+        Ok(Done::Backup(id))
+    }
+
+    fn abort_backup(&mut self, id: BackupId, at_ms: u64) -> CommandResult {
+        let backup = self.backup_mut(id)?;
+        if backup.is_available() || backup.kind != BackupKind::User {
+            return Err(Refusal::Stale);
+        }
+        backup.parts.clear();
+        // Copying begins only once a backup is available.
+        backup.copies.clear();
+        (backup.deleting, backup.expires_ms) = (true, Some(at_ms.saturating_add(LATE_UPLOADS_MS)));
         Ok(Done::Backup(id))
     }
 

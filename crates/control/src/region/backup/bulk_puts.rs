@@ -105,6 +105,10 @@ pub struct BulkProgress {
     pub error_files: u64,
     pub condition_failure_files: u64,
     pub usage: BulkUsage,
+    /// In an operation that has stopped early, how many rows after the counted ones may have been written. Requires
+    /// `Feature::Cancellation`.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub uncounted_items_max: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +125,7 @@ pub struct BulkRecord {
     /// Takes precedence over `failure`.
     pub is_cancelled: bool,
     pub ended_ms: Option<u64>,
+    /// Before the end, the failure with which it was aborted.
     pub failure: Option<Failure>,
 }
 
@@ -141,6 +146,11 @@ pub enum BulkCommand {
     },
     Cancel {
         id: JobId,
+    },
+    /// As `Cancel`, but the operation ends with this failure. Requires `Feature::Cancellation`.
+    Abort {
+        id: JobId,
+        failure: Failure,
     },
     End {
         id: JobId,
@@ -169,6 +179,11 @@ impl BulkRecord {
             ended_ms: None,
             failure: None,
         }
+    }
+
+    /// Whether it has been told to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.is_cancelled || self.failure.is_some()
     }
 }
 
@@ -215,11 +230,15 @@ impl RegionState {
                 }
             }
             BulkCommand::Cancel { id } => self.unfinished_bulk_put(*id)?.is_cancelled = true,
+            BulkCommand::Abort { id, failure } => {
+                self.unfinished_bulk_put(*id)?.failure.get_or_insert_with(|| failure.clone());
+            }
             BulkCommand::End { id, at_ms, progress, failure } => {
                 let record = self.unfinished_bulk_put(*id)?;
                 record.progress.clone_from(progress);
                 record.finished = Vec::new();
-                (record.ended_ms, record.failure) = (Some(*at_ms), failure.clone());
+                record.ended_ms = Some(*at_ms);
+                record.failure = record.failure.take().or_else(|| failure.clone());
             }
         }
         Ok(Done::Changed)

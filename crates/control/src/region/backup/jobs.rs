@@ -4,19 +4,18 @@
 //!
 //! - A job ends once. Later reports about it have no effect.
 //! - While a job with a given client token is known, no other job starts with that token.
-//! - A table that an import creates is not ACTIVE until the import has filled it.
+//! - A table that an import creates is not ACTIVE until the import has filled it, and never if it was aborted.
 //!
 //! Tested by `jobs_tests.rs`.
 
 use crate::region::RegionState;
-use crate::region::apply::tables::NewTable;
-use crate::region::command::{CommandResult, Done, PartitionPlacement, Refusal};
+use crate::region::command::PartitionPlacement;
 use crate::stored;
 use crate::table::TableDefinition;
 use meridian_base::TableId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 use std::str::FromStr;
@@ -78,6 +77,19 @@ impl<'d> Deserialize<'d> for JobId {
 pub struct Failure {
     pub code: String,
     pub message: String,
+}
+
+impl Failure {
+    const CANCELLED: &str = "Cancelled";
+
+    pub fn cancelled() -> Self {
+        let message = "The operation was cancelled by an operator".to_owned();
+        Failure { code: Self::CANCELLED.to_owned(), message }
+    }
+
+    pub fn is_cancellation(&self) -> bool {
+        self.code == Self::CANCELLED
+    }
 }
 
 /// Where files are.
@@ -176,6 +188,17 @@ pub struct ExportRecord {
     /// When it ended, ms since the Unix epoch, and how; none while it is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<(u64, ExportOutcome)>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub files: ExportFiles,
+}
+
+/// What is needed to delete the files of an export if it is aborted. Requires `Feature::Cancellation`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportFiles {
+    /// The partitions after which an incremental export names its files, in a folder that it shares.
+    pub partitions: BTreeSet<u64>,
+    /// The export was aborted, and its files are still to be deleted.
+    pub are_abandoned: bool,
 }
 
 /// `InputFormat`.
@@ -251,6 +274,12 @@ pub struct ImportRecord {
     /// When it ended, ms since the Unix epoch, and why it failed, if so; none while it is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<(u64, Option<Failure>)>,
+    /// The counts so far, until `counts` is known. This and the next field require `Feature::Cancellation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<ImportCounts>,
+    /// It ends with `failure` once its table is deleted.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub is_aborted: bool,
 }
 
 /// A change of the exports.
@@ -269,6 +298,29 @@ pub enum ExportCommand {
         id: JobId,
         at_ms: u64,
         outcome: ExportOutcome,
+    },
+    /// As `Begin`, but room for its filter is made without removing records. This and the following commands require
+    /// `Feature::Cancellation`.
+    Start {
+        id: JobId,
+        #[serde(with = "stored::id")]
+        table: TableId,
+        request: ExportRequest,
+    },
+    /// Precedes the data files of these partitions. Refused once the export has ended.
+    Writing {
+        id: JobId,
+        partitions: BTreeSet<u64>,
+    },
+    /// Ends a running export, and abandons its files.
+    Abort {
+        id: JobId,
+        at_ms: u64,
+        failure: Failure,
+    },
+    /// The abandoned files are deleted.
+    Cleaned {
+        id: JobId,
     },
 }
 
@@ -304,6 +356,10 @@ pub enum ImportCommand {
         /// Why it failed, if so.
         failure: Option<Failure>,
     },
+    /// This and the next command require `Feature::Cancellation`.
+    Progress { id: JobId, counts: ImportCounts },
+    /// Begins to delete its table. Refused after `Filled`, because the table may then serve.
+    Abort { id: JobId, failure: Failure },
 }
 
 /// The exports and imports of a region.
@@ -373,7 +429,7 @@ fn before<J>(jobs: &BTreeMap<JobId, J>, after: Option<JobId>) -> impl Iterator<I
     jobs.range((Bound::Unbounded, upto)).rev().map(|(_, job)| job)
 }
 
-fn under_way<J: Job>(jobs: &BTreeMap<JobId, J>) -> usize {
+pub(super) fn under_way<J: Job>(jobs: &BTreeMap<JobId, J>) -> usize {
     jobs.values().filter(|job| job.ended_ms().is_none()).count()
 }
 
@@ -394,23 +450,6 @@ impl Jobs {
         before(&self.exports, after).filter(wanted).take(limit).cloned().collect()
     }
 
-    /// Removes the oldest ended exports with filters until a new filter fits. A refusal removes none.
-    fn make_room_for_filter(&mut self, new_bytes: usize) -> Result<(), Refusal> {
-        let bytes = |export: &ExportRecord| export.request.filter.as_ref().map_or(0, String::len);
-        let running = self.exports.values().filter(|export| export.ended.is_none());
-        if new_bytes + running.map(bytes).sum::<usize>() > EXPORT_FILTERS_BYTES_MAX {
-            return Err(Refusal::LimitExceeded);
-        }
-        let mut total = new_bytes + self.exports.values().map(bytes).sum::<usize>();
-        self.exports.retain(|_, export| {
-            let is_surplus = total > EXPORT_FILTERS_BYTES_MAX && export.ended.is_some();
-            let freed = if is_surplus { bytes(export) } else { 0 };
-            total -= freed;
-            freed == 0
-        });
-        Ok(())
-    }
-
     /// Up to `limit` imports, into one name or all, the newest first, those before `after`.
     pub fn imports_before(
         &self,
@@ -428,122 +467,5 @@ impl RegionState {
     /// The exports and imports.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
-    }
-
-    pub(crate) fn export(&mut self, command: &ExportCommand) -> CommandResult {
-        match command {
-            ExportCommand::Begin { id, table, request } => self.begin_export(*id, *table, request),
-            ExportCommand::End { id, at_ms, outcome } => {
-                let export = self.jobs.exports.get_mut(id).ok_or(Refusal::JobNotFound)?;
-                export.ended.get_or_insert_with(|| (*at_ms, outcome.clone()));
-                Ok(Done::Job(*id))
-            }
-        }
-    }
-
-    fn begin_export(
-        &mut self,
-        id: JobId,
-        table: TableId,
-        request: &ExportRequest,
-    ) -> CommandResult {
-        if let Some(known) = of_token(&self.jobs.exports, request.token.as_deref(), id.at_ms) {
-            let same = known.table == table && known.request == *request;
-            return if same { Ok(Done::Job(known.id)) } else { Err(Refusal::OtherParameters) };
-        }
-        let table_name = self.table_by_id(table).ok_or(Refusal::TableNotFound)?.name.clone();
-        if under_way(&self.jobs.exports) >= EXPORTS_MAX || self.jobs.exports.contains_key(&id) {
-            return Err(Refusal::LimitExceeded);
-        }
-        if let Some(filter) = &request.filter {
-            self.jobs.make_room_for_filter(filter.len())?;
-        }
-        forget(&mut self.jobs.exports, id.at_ms);
-        let request = request.clone();
-        self.jobs.exports.insert(id, ExportRecord { id, table, table_name, request, ended: None });
-        Ok(Done::Job(id))
-    }
-
-    pub(crate) fn import(&mut self, command: &ImportCommand) -> CommandResult {
-        match command {
-            ImportCommand::Begin { id, request } => self.begin_import(*id, request),
-            ImportCommand::MakeTable { id, partitions, at_ms } => {
-                self.make_imported(*id, partitions, *at_ms)
-            }
-            ImportCommand::Filled { id, counts, failure } => {
-                let import = self.jobs.imports.get_mut(id).ok_or(Refusal::JobNotFound)?;
-                if import.counts.is_none() {
-                    (import.counts, import.failure) = (Some(*counts), failure.clone());
-                }
-                let table = import.table;
-                if let Some(table) = self.tables.by_id_mut(table) {
-                    table.import = table.import.filter(|import| import != id);
-                }
-                Ok(Done::Job(*id))
-            }
-            ImportCommand::End { id, at_ms, failure } => {
-                let import = self.jobs.imports.get_mut(id).ok_or(Refusal::JobNotFound)?;
-                import.ended.get_or_insert_with(|| (*at_ms, failure.clone()));
-                Ok(Done::Job(*id))
-            }
-        }
-    }
-
-    fn begin_import(&mut self, id: JobId, request: &ImportRequest) -> CommandResult {
-        let region = self.region.ok_or(Refusal::NotInitialised)?;
-        let known = of_token(&self.jobs.imports, request.token.as_deref(), id.at_ms);
-        if known.is_some_and(|known| known.request.table_name != request.table_name) {
-            return Err(Refusal::OtherParameters);
-        }
-        if let Some(known) = known.filter(|known| known.ended.is_none()) {
-            return Ok(Done::Job(known.id));
-        }
-        if let Some(table) = self.tables.get(&request.table_name) {
-            return Err(Refusal::TableExists { table: table.id });
-        }
-        if let Some(known) = known {
-            return Ok(Done::Job(known.id));
-        }
-        request.definition.check().map_err(Refusal::Definition)?;
-        if under_way(&self.jobs.imports) >= IMPORTS_MAX || self.jobs.imports.contains_key(&id) {
-            return Err(Refusal::LimitExceeded);
-        }
-        let table = self.claim_table_id(region, None)?;
-        forget(&mut self.jobs.imports, id.at_ms);
-        let request = request.clone();
-        let (counts, failure, ended) = (None, None, None);
-        self.jobs.imports.insert(id, ImportRecord { id, table, request, counts, failure, ended });
-        Ok(Done::Job(id))
-    }
-
-    fn make_imported(
-        &mut self,
-        id: JobId,
-        partitions: &[PartitionPlacement],
-        created_ms: u64,
-    ) -> CommandResult {
-        let import = self.jobs.imports.get(&id).ok_or(Refusal::JobNotFound)?;
-        let (table, name) = (import.table, import.request.table_name.clone());
-        if import.counts.is_some() || import.ended.is_some() {
-            return Err(Refusal::JobNotFound);
-        }
-        if self.table_by_id(table).is_some() {
-            return Ok(Done::Table(table));
-        }
-        let definition = import.request.definition.clone();
-        let new = NewTable {
-            definition: &definition,
-            partitions,
-            forced: Some(table),
-            global: None,
-            own: &[],
-            restore: None,
-            created_ms,
-        };
-        let made = self.create_table(&name, &new)?;
-        if let Some(record) = self.tables.get_mut(&name) {
-            record.import = Some(id);
-        }
-        Ok(made)
     }
 }

@@ -272,3 +272,25 @@ fn a_plain_export_is_stored_as_by_earlier_releases() {
     assert_eq!(serde_json::to_string(&export_request(None)).unwrap(), stored);
     assert_eq!(serde_json::from_str::<ExportRequest>(stored).unwrap(), export_request(None));
 }
+
+#[test]
+fn an_ended_export_stays_listed_when_its_filter_makes_room() {
+    let mut region = Region::with_nodes(3);
+    let table = region.active_table("t");
+    let start = |at_ms: u64, token: &str| {
+        let filter = Some("x".repeat(EXPORT_FILTERS_BYTES_MAX));
+        let request = ExportRequest { filter, ..export_request(Some(token)) };
+        Command::Export(ExportCommand::Start { id: id(at_ms), table, request })
+    };
+    for (at_ms, token) in [(1, "a"), (2, "b"), (3, "c")] {
+        region.done(start(at_ms, token));
+        assert_eq!(region.refused(start(9, "other")), Refusal::LimitExceeded);
+        region.done(end_export(at_ms, 4));
+    }
+    let filters = region.state.jobs().exports.values().map(|it| it.request.filter.as_deref());
+    let discarded = filters.map(|it| it == Some(super::job_changes::DISCARDED_FILTER));
+    assert_eq!(Vec::from_iter(discarded), [true, true, false]);
+    assert_eq!(region.done(start(5, "a")), Done::Job(id(1)));
+    let unfiltered = export(table, 5, export_request(Some("a")));
+    assert_eq!(region.refused(unfiltered), Refusal::OtherParameters);
+}

@@ -4,6 +4,7 @@
 mod backup_tests;
 pub(super) mod backups;
 pub(super) mod bulk_puts;
+mod job_changes;
 pub(super) mod jobs;
 #[cfg(test)]
 mod jobs_tests;

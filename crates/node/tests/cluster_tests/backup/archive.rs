@@ -58,7 +58,7 @@ pub(crate) fn source_at(node: &Node, at_ms: u64) -> RestoreSource {
     }
 }
 
-async fn begin_restore(node: &Node, name: &str, source: RestoreSource) {
+pub(crate) async fn begin_restore(node: &Node, name: &str, source: RestoreSource) {
     let ask = async || {
         let made = node.restore_table(name, definition(), source.clone()).await;
         if let Ok(made) = &made {

@@ -1,9 +1,11 @@
 //! Exports and imports of a whole region, over leaders that stop.
 
+use crate::cluster_tests::cancellation::tables::indexed_definition;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, delete, eventually, put, set_recovery, strong_get,
+    suspend_planner,
 };
 use async_trait::async_trait;
 use flate2::read::GzDecoder;
@@ -18,11 +20,8 @@ use meridian_control::region::{
     Failure, ImportCommand, ImportCompression, ImportCounts, ImportFormat, ImportRecord,
     ImportRequest, JobId, Refusal,
 };
-use meridian_control::table::{
-    GlobalIndexDefinition, IndexStatus, OnDemandMaximum, TableDefinition, TableStatus,
-};
+use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_control::time::iso_label;
-use meridian_model::{GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind};
 use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_runtime as rt;
@@ -582,26 +581,40 @@ async fn a_failed_import_reports_its_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_import_shows_its_counts_and_a_failed_one_waits_for_its_indexes() {
+    let (cluster, store) = guarded().await;
+    let node = cluster.node(1);
+    let row = "{\"Item\":{\"pk\":{\"S\":\"a\"},\"v\":{\"S\":\"1\"}}}\n";
+    for name in ["in/first", "in/secret"] {
+        store.put(&Path::from(name), row.into()).await.unwrap();
+    }
+    // Without the planner, the index is not created.
+    suspend_planner(node, true);
+    let definition = Box::new(indexed_definition());
+    let request = ImportRequest {
+        compression: ImportCompression::None,
+        definition,
+        ..import_of("indexed", "in/")
+    };
+    let import = begin_import(node, request).await;
+    eventually("it shows its counts", async || node.import(import).unwrap().progress.is_some())
+        .await;
+    let record = node.import(import).unwrap();
+    assert_eq!((record.progress.unwrap().imported, record.counts), (1, None));
+    suspend_planner(node, false);
+    assert_eq!(imported(node, import).await.ended.unwrap().1.unwrap().code, "S3AccessDenied");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_has_ended_when_its_indexes_hold_everything() {
     let (cluster, store) = guarded().await;
     let node = cluster.node(1);
     let row = "{\"Item\":{\"pk\":{\"S\":\"a\"},\"v\":{\"S\":\"1\"}}}\n";
     store.put(&Path::from("in/late"), row.into()).await.unwrap();
-    let key = KeyAttribute::new("v", KeyKind::S);
-    let keys = KeyAttributes { partition: vec![key.clone()], sort: Vec::new() };
-    let index = GlobalIndex {
-        name: "by-v".to_owned(),
-        keys,
-        projection: IndexProjection::All,
-        vector: None,
-    };
-    let on_demand = OnDemandMaximum::default();
-    let index = GlobalIndexDefinition { index, throughput: None, on_demand, warm: None };
-    let mut wanted = TableDefinition { global_indexes: vec![index], ..definition() };
-    wanted.attributes.push(key);
     let request = ImportRequest {
         compression: ImportCompression::None,
-        definition: Box::new(wanted),
+        definition: Box::new(indexed_definition()),
         ..import_of("indexed", "in/")
     };
     let import = begin_import(node, request).await;

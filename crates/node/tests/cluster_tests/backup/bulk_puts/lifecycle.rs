@@ -80,6 +80,8 @@ async fn a_new_leader_does_not_resume_in_changed_input() {
         outcome(region.node(survivor), &operation).await,
         json!(["FAILED", "InputChanged", 4096, 41])
     );
+    let message = describe(region.node(survivor), &operation).await["FailureMessage"].to_string();
+    assert!(message.contains("Up to 4096 rows after those in ProcessedItemCount"), "{message}");
     region.stop().await;
 }
 
@@ -129,6 +131,7 @@ async fn an_operation_keeps_its_rate_and_blocks_its_table_until_it_is_cancelled(
     assert_eq!(cancel().await["BulkOperationStatus"], "CANCELLED");
     let described = describe(node, &operation).await;
     let seconds = described["EndTime"].as_f64().unwrap() - described["StartTime"].as_f64().unwrap();
+    assert!(!described["FailureMessage"].to_string().contains("Up to"), "{described}");
     assert!(written as f64 <= 1024.0 * seconds + 256.0, "{described}");
     add_replica(&cluster, TABLE, 2).await;
     cluster.stop().await;

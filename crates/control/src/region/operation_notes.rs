@@ -1,0 +1,84 @@
+//! What a region records about long operations of every kind: which ones make no progress, and which were ended early.
+//!
+//! Each is identified by the id under which `admin operations` lists it. All of this requires `Feature::Cancellation`.
+//!
+//! Tested by `tests/cancellations.rs`.
+
+use super::{CommandResult, Done, RegionState};
+use crate::global::operations::{Outcome, REPEATABLE_MS};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// How long after an operation was aborted its uploads may still arrive in a store.
+pub const LATE_UPLOADS_MS: u64 = 600_000;
+const EARLY_ENDS_MAX: usize = 1_000;
+
+/// A measure of progress, in completed parts and in work on the others. Only a higher value counts as progress.
+pub type Mark = (u64, u64);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stall {
+    /// Distinguishes the operation from earlier and later ones with its id.
+    pub instance: u64,
+    pub mark: Mark,
+    pub idle_ms: u64,
+    /// The part of `idle_ms` that counts towards the deadline.
+    pub counted_ms: u64,
+    /// Why the time does not count at present.
+    pub excuse: Option<String>,
+}
+
+/// A cancellation or a missed deadline, which often removes the operation's own record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlyEnd {
+    pub region: String,
+    pub started_ms: Option<u64>,
+    pub at_ms: u64,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationNotes {
+    pub stalls: BTreeMap<String, Stall>,
+    pub early_ends: BTreeMap<String, EarlyEnd>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationNote {
+    /// Replaces all stalls.
+    Stalls(BTreeMap<String, Stall>),
+    Ended {
+        id: String,
+        end: EarlyEnd,
+    },
+}
+
+impl OperationNotes {
+    pub fn is_empty(&self) -> bool {
+        self.stalls.is_empty() && self.early_ends.is_empty()
+    }
+}
+
+impl RegionState {
+    pub fn operation_notes(&self) -> &OperationNotes {
+        &self.operation_notes
+    }
+
+    pub(crate) fn note_operation(&mut self, note: &OperationNote) -> CommandResult {
+        let notes: &mut OperationNotes = &mut self.operation_notes;
+        match note {
+            OperationNote::Stalls(stalls) => notes.stalls.clone_from(stalls),
+            OperationNote::Ended { id, end } => {
+                let ends = &mut notes.early_ends;
+                ends.retain(|_, it| end.at_ms.saturating_sub(it.at_ms) < REPEATABLE_MS);
+                if ends.len() >= EARLY_ENDS_MAX {
+                    let oldest_ms = ends.values().map(|it| it.at_ms).min();
+                    ends.retain(|_, it| Some(it.at_ms) != oldest_ms);
+                }
+                ends.insert(id.clone(), end.clone());
+                notes.stalls.remove(id);
+            }
+        }
+        Ok(Done::Changed)
+    }
+}

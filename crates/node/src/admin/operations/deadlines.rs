@@ -1,0 +1,242 @@
+//! Records the operations that make no progress, and gives up those that miss their deadline.
+//!
+//! # Invariants
+//!
+//! - Only time that a leader of the region group has observed counts, so neither downtime nor a step of the clock does.
+//! - The time is stored in the region group, so a change of its leader does not restart a deadline.
+//! - Time does not count during an outage that the operation has to wait for, nor while it waits for its turn.
+//!
+//! Tested by `cluster_tests/cancellation/deadlines.rs`.
+
+use super::catalog::entries;
+use super::entry::{Entry, Kind, Measure, Watch};
+use super::stop::stop;
+use crate::node::Node;
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use meridian_archive::ObjectName;
+use meridian_backup::archive::backup_subject;
+use meridian_backup::jobs::JobSteps;
+use meridian_base::{BackupId, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::operations::Outcome;
+use meridian_control::region::{Command, Mark, OperationNote, Stall};
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::RegionTask;
+use meridian_runtime as rt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// With the default deadline of a day, a check is due every five minutes.
+const CHECKS_PER_DEADLINE: u32 = 288;
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// The checks without progress after which an operation is shown as stalled.
+const IDLE_CHECKS: u32 = 3;
+/// The unfinished partitions of a backup whose objects a check lists.
+const LISTED_PARTITIONS_MAX: usize = 16;
+
+fn interval(node: &Node) -> Duration {
+    (node.options.operation_deadline / CHECKS_PER_DEADLINE).clamp(INTERVAL_MIN, INTERVAL_MAX)
+}
+
+fn in_words(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}
+
+/// For how long an operation has been stalled, and a description.
+pub(super) fn stall_of(node: &Node, entry: &Entry) -> Option<(u64, String)> {
+    let (state, watch) = (node.control.region_state(), entry.watch.as_ref()?);
+    let stall = state.operation_notes().stalls.get(&entry.operation.id)?;
+    let idle = Duration::from_millis(stall.idle_ms);
+    if stall.instance != watch.instance || idle < interval(node) * IDLE_CHECKS {
+        return None;
+    }
+    let left =
+        node.options.operation_deadline.saturating_sub(Duration::from_millis(stall.counted_ms));
+    let sequel = match &stall.excuse {
+        Some(excuse) => format!(", while {excuse}"),
+        None if entry.is_given_up() => format!(", and it is given up in {}", in_words(left)),
+        None => String::new(),
+    };
+    Some((stall.idle_ms, format!("no progress for {}{sequel}", in_words(idle))))
+}
+
+pub struct Deadlines {
+    node: Arc<Node>,
+    steps: JobSteps,
+    /// The time of the previous check, and the instance and highest mark of each operation that it found.
+    previous: Option<(rt::Instant, BTreeMap<String, (u64, Mark)>)>,
+}
+
+impl Deadlines {
+    pub fn new(node: Arc<Node>, steps: JobSteps) -> Self {
+        Deadlines { node, steps, previous: None }
+    }
+
+    /// Work that cannot be observed counts as none.
+    async fn measure(&self, watch: &Watch) -> Mark {
+        let work = async {
+            match watch.measure {
+                Measure::None => 0,
+                Measure::Items(table) => items(&self.node, table).await,
+                Measure::Chunks(backup) => chunks(&self.node, backup).await.unwrap_or(0),
+                Measure::Steps(job) => self.steps.of(job).unwrap_or(0),
+            }
+        };
+        watch.mark(rt::timeout(interval(&self.node), work).await.unwrap_or(0))
+    }
+
+    /// Compares the marks with those of the previous check, and returns the operations that have not advanced.
+    fn stalls(&mut self, measured: &[(&Entry, &Watch, Mark)]) -> BTreeMap<String, Stall> {
+        let (now, state) = (rt::now(), self.node.control.region_state());
+        let (before, mut best) = self.previous.take().unwrap_or((now, BTreeMap::new()));
+        let elapsed_ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
+        let (mut idle, mut marks, mut is_memory_used) = (Vec::new(), BTreeMap::new(), false);
+        for &(entry, watch, mark) in measured {
+            let (id, instance) = (&entry.operation.id, watch.instance);
+            let stored =
+                state.operation_notes().stalls.get(id).filter(|it| it.instance == instance);
+            let known =
+                best.remove(id).filter(|(known, _)| *known == instance).map(|(_, mark)| mark);
+            marks.insert(id.clone(), (instance, known.map_or(mark, |known| known.max(mark))));
+            match known.or(stored.map(|it| it.mark)) {
+                Some(known) if mark <= known => {
+                    idle.push((
+                        entry,
+                        watch,
+                        Stall { instance, mark: known, ..stored.cloned().unwrap_or_default() },
+                    ));
+                }
+                Some(_) => is_memory_used |= uses_restore_memory(entry.kind),
+                None => {}
+            }
+        }
+        self.previous = Some((now, marks));
+        let stalls = idle.into_iter().map(|(entry, watch, mut stall)| {
+            let is_queued =
+                matches!(watch.measure, Measure::Steps(job) if self.steps.of(job).is_none());
+            let waits = is_queued || is_memory_used && uses_restore_memory(entry.kind);
+            stall.excuse = outage(&self.node, entry.kind, watch.table)
+                .or_else(|| waits.then(|| "it waits for other operations".to_owned()));
+            stall.idle_ms += elapsed_ms;
+            stall.counted_ms += if stall.excuse.is_none() { elapsed_ms } else { 0 };
+            (entry.operation.id.clone(), stall)
+        });
+        stalls.collect()
+    }
+}
+
+#[async_trait]
+impl RegionTask for Deadlines {
+    async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        let node = Arc::clone(&self.node);
+        if !node.feature_level().allows(Feature::Cancellation) {
+            return Ok(Some(interval(&node)));
+        }
+        let running = Vec::from_iter(entries(&node).into_iter().filter(Entry::is_running));
+        let mut measuring = Vec::new();
+        for entry in &running {
+            let (Some(watch), this) = (&entry.watch, &*self) else { continue };
+            measuring.push(async move { (entry, watch, this.measure(watch).await) });
+        }
+        let measured = join_all(measuring).await;
+        let stalls = self.stalls(&measured);
+        if stalls != node.control.region_state().operation_notes().stalls {
+            let note = Command::Note(OperationNote::Stalls(stalls.clone()));
+            node.propose_in_term(term, &note).await.map_err(|error| error.to_string())?;
+        }
+        let deadline = node.options.operation_deadline;
+        for entry in running {
+            let Some(stall) = stalls.get(&entry.operation.id).filter(|it| it.excuse.is_none())
+            else {
+                continue;
+            };
+            if entry.is_given_up() && Duration::from_millis(stall.counted_ms) >= deadline {
+                give_up(&node, entry, deadline).await;
+            }
+        }
+        Ok(Some(interval(&node)))
+    }
+}
+
+async fn give_up(node: &Node, Entry { operation, cancellation, .. }: Entry, deadline: Duration) {
+    let (Ok(how), id) = (cancellation, &operation.id) else { return };
+    let reason = format!(
+        "The operation made no progress for {} (operation_deadline_s), and was given up: {}",
+        in_words(deadline),
+        operation.progress
+    );
+    match stop(node, &operation, how, Outcome::Failed(reason)).await {
+        Ok(_) => tracing::error!(
+            id,
+            progress = operation.progress,
+            "an operation made no progress and was given up"
+        ),
+        Err(error) => tracing::warn!(id, %error, "cannot give up a stalled operation; retrying"),
+    }
+}
+
+/// These queue for `backup_memory_bytes` and for the rate limit of restores.
+fn uses_restore_memory(kind: Kind) -> bool {
+    matches!(kind, Kind::Restore | Kind::RebuildArchive | Kind::VerifyBackup | Kind::Export)
+}
+
+/// An outage that an operation has to wait for.
+fn outage(node: &Node, kind: Kind, table: Option<TableId>) -> Option<String> {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let own = &node.options.region;
+    let shared = table.and_then(|id| global.table_by_id(id));
+    let shared = shared.filter(|_| matches!(kind, Kind::AddReplica | Kind::RemoveReplica));
+    for region in shared.into_iter().flat_map(|it| it.replicas.keys()).chain([own]) {
+        let status = &global.regions().get(region)?.status;
+        if !status.is_active() {
+            return Some(format!("region {region} is {}", status.name()));
+        }
+        if !node.region_answers(region) {
+            return Some(format!("region {region} does not respond"));
+        }
+    }
+    let table = state.table_by_id(table?)?;
+    let pauses = &node.replication.regions.pauses;
+    if shared.is_some_and(|it| {
+        it.replicas.keys().any(|other| pauses.between(&table.name, [own, other]).is_some())
+    }) {
+        return Some("its replication is paused".to_owned());
+    }
+    let indexes = table.indexes.iter().filter_map(|index| state.table_by_id(index.id));
+    let mut partitions = indexes
+        .chain([table])
+        .flat_map(|it| &it.partitions)
+        .filter_map(|id| state.partitions().get(id));
+    let down = partitions.find(|it| !node.majority_answers(&it.replicas.voters))?;
+    Some(format!("partition {} has no majority", down.id))
+}
+
+async fn items(node: &Node, table: TableId) -> u64 {
+    let partitions = node.control.region_state().table_by_id(table).map(|it| it.partitions.clone());
+    let known = node.contents(partitions.unwrap_or_default()).await;
+    known.values().filter_map(|contents| contents.sizes.first()).map(|(items, _)| items).sum()
+}
+
+/// The chunks that unfinished partitions have uploaded. A retry uploads the same numbers again, which is no progress.
+async fn chunks(node: &Node, backup: BackupId) -> Option<u64> {
+    let backup = node.control.region_state().all_backups().get(&backup)?.clone();
+    let objects = node.archive.objects_of(backup_subject(&backup))?;
+    let unfinished = backup.parts.iter().filter(|(_, part)| part.covered_ms == 0);
+    let unfinished = Vec::from_iter(unfinished.map(|(id, _)| *id).take(LISTED_PARTITIONS_MAX));
+    let mut chunks = BTreeSet::new();
+    for partition in unfinished {
+        for name in objects.list(&ObjectName::partition_prefix(partition)).await.ok()? {
+            if let ObjectName::BaseBackupChunk { chunk, .. } = name {
+                chunks.insert((partition, chunk));
+            }
+        }
+    }
+    Some(chunks.len() as u64)
+}

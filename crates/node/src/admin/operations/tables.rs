@@ -1,0 +1,98 @@
+//! The long operations that are derived from the records of a region's tables.
+//!
+//! Tested by `cluster_tests/cancellation`.
+
+use super::entry::{Cancellation, Entry, Kind, Measure, Watch, no_return};
+use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_control::global::operations::Outcome;
+use meridian_control::region::{IndexRecord, RegionState, TableRecord};
+use meridian_control::table::{IndexStatus, TableStatus};
+
+pub(super) fn of_table(
+    state: &RegionState,
+    level: FeatureLevel,
+    table: &TableRecord,
+) -> Vec<Entry> {
+    let mut entries = Vec::from_iter(of_conversion(state, table));
+    if table.has_split_in_progress() {
+        let cancellation = no_return("the partition's leader completes the split or rolls it back");
+        let progress = "splitting a partition".to_owned();
+        let finished = table.partitions.len() as u64;
+        let entry = Entry::new(Kind::Split, state.name(), &table.name, progress, cancellation);
+        entries.push(entry.watched(Watch::of_table(table.id, table.id.0, finished, Measure::None)));
+    }
+    let creating = table.indexes.iter().filter(|index| index.status == IndexStatus::Creating);
+    entries.extend(creating.map(|index| of_index(state, level, table, index)));
+    entries.extend(of_table_split(state, table));
+    entries.extend(of_restore(state, table));
+    entries
+}
+
+fn filled(table: &TableRecord, pending: usize) -> String {
+    let total = table.partitions.len();
+    format!("{} of {total} partitions are done", total.saturating_sub(pending))
+}
+
+fn of_conversion(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+    table
+        .global
+        .as_ref()
+        .filter(|it| it.is_changing_mode() && it.replicas.contains_key(state.name()))?;
+    let progress = "changing the members of its partitions".to_owned();
+    let cancellation = Err("only UpdateTable reverses a conversion".to_owned());
+    Some(Entry::new(Kind::Convert, state.name(), &table.name, progress, cancellation))
+}
+
+fn of_index(
+    state: &RegionState,
+    level: FeatureLevel,
+    table: &TableRecord,
+    index: &IndexRecord,
+) -> Entry {
+    let (subject, progress) =
+        (format!("{}/{}", table.name, index.name()), filled(table, index.unfilled.len()));
+    let entry =
+        |cancellation| Entry::new(Kind::AddIndex, state.name(), &subject, progress, cancellation);
+    if !table.serves() || state.is_incomplete(table) {
+        return entry(Err("it is a part of the creation of its table or replica".to_owned()));
+    }
+    // The index of a global table may be serving in another region, where a deadline must not delete it.
+    let is_regional = !table.is_shared() && level.allows(Feature::Cancellation);
+    let cancellation = match is_regional {
+        true => Cancellation::AbortIndex { table: table.id, index: index.id },
+        false => {
+            Cancellation::DeleteIndex { table: table.name.clone(), index: index.name().to_owned() }
+        }
+    };
+    let done = Watch::remaining(index.unfilled.len());
+    let watch = Watch::of_table(table.id, index.id.0, done, Measure::Items(index.id));
+    entry(Ok(cancellation)).watched(Watch { gives_up: is_regional, ..watch })
+}
+
+fn of_table_split(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+    let split = table.requested_split.as_ref()?;
+    let done = split.done.len();
+    let progress = format!("{done} of {} partitions are split", done + split.pending.len());
+    let cancellation = Ok(Cancellation::TableSplit { table: table.id, number: split.number });
+    let entry = Entry::new(Kind::SplitTable, state.name(), &table.name, progress, cancellation);
+    let watch = Watch::of_table(table.id, split.started_ms, done as u64, Measure::None);
+    Some(entry.watched(watch).timed(split.started_ms, split.ended.clone()))
+}
+
+fn of_restore(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+    let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting)?;
+    let failure = restore.failures.values().next().cloned();
+    let progress = failure.unwrap_or_else(|| filled(table, restore.pending.len()));
+    let entry = Entry::new(
+        Kind::Restore,
+        state.name(),
+        &table.name,
+        progress,
+        Ok(Cancellation::DropTable(table.id)),
+    );
+    let done = Watch::remaining(restore.pending.len());
+    let watch = Watch::of_table(table.id, table.id.0, done, Measure::Items(table.id));
+    let end =
+        table.serves().then(|| (restore.done_ms.unwrap_or(table.created_ms), Outcome::Completed));
+    Some(entry.watched(watch).timed(table.created_ms, end))
+}

@@ -1,0 +1,87 @@
+//! Operations that make no progress are reported, and then given up unless an outage explains it.
+
+use super::jobs::{object_count, start_bulk_put};
+use super::members::{assert_no_replica, request_replica};
+use super::stage::Stage;
+use super::tables::restore_missing_objects;
+use super::{await_state, change_leader, listed, running};
+use crate::cluster_tests::backup::backups::begin_backup;
+use crate::cluster_tests::backup::jobs::{
+    begin_export, begin_import, export_of, exported, import_of, imported,
+};
+use crate::cluster_tests::harness::faulty_store::Fault;
+use crate::cluster_tests::harness::testing::{Cluster, eventually, pause_replication};
+use meridian_admin::types::OperationState;
+use meridian_control::region::{ExportOutcome, ExportScope};
+use meridian_node::admin::inspect::status;
+use meridian_node::admin::operations::Kind;
+use std::time::Duration;
+
+const DEADLINE: Duration = Duration::from_secs(5);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
+    let stage = Stage::start(DEADLINE).await;
+    let node = stage.node();
+    stage.archive.set(Fault::Rejects("watermark"));
+    let backup = begin_backup(node, "stalled").await;
+    restore_missing_objects(node).await;
+    stage.bucket.set(Fault::Hangs);
+    let export = begin_export(node, export_of(ExportScope::Full { at_ms: None }, "out")).await;
+    let import = begin_import(node, import_of("new", "in")).await;
+    stage.bucket.set(Fault::None);
+    // Its first chunk waits for minutes.
+    let bulk_put = start_bulk_put(&stage, 1).await;
+    stage.bucket.set(Fault::Hangs);
+    change_leader(&stage.nodes(), super::REGION).await;
+    eventually("a stall is shown before the deadline", async || {
+        let stalled = status(node).await.stalled_operations;
+        stalled.iter().any(|it| it.stalled_ms.is_some() && it.progress.contains("given up in"))
+    })
+    .await;
+    change_leader(&stage.nodes(), super::REGION).await;
+    for kind in [Kind::Backup, Kind::Restore, Kind::Export, Kind::Import, Kind::BulkPut] {
+        let failed =
+            listed(node, |it| it.id.starts_with(kind.verb()) && it.state == OperationState::Failed)
+                .await;
+        assert!(failed.progress.contains("made no progress for 5 s"), "{failed:?}");
+    }
+    let Some((_, ExportOutcome::Failed(failure))) = exported(node, export).await.ended else {
+        panic!()
+    };
+    let failures = [
+        Some(failure),
+        imported(node, import).await.ended.unwrap().1,
+        node.control.region_state().bulk_puts()[&bulk_put].failure.clone(),
+    ];
+    assert_eq!(failures.map(|it| it.unwrap().code), ["DeadlineExceeded"; 3]);
+    assert!(
+        status(node).await.stalled_operations.iter().any(|it| it.state == OperationState::Failed)
+    );
+    stage.assert_no_leftovers().await;
+    stage.release();
+    eventually("the backup's objects are deleted", async || object_count(node, backup).await == 0)
+        .await;
+    stage.fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backfill_is_given_up_only_outside_an_outage() {
+    let cluster = Cluster::start_with(3, |it| it.operation_deadline = Duration::from_secs(2)).await;
+    let (source, node) = (cluster.node(1), cluster.node(2));
+    cluster.make_table().await;
+    cluster.put(1, "k", "x").await;
+    for node in [source, node] {
+        node.faults.set_network_faults(&[pause_replication(1)]);
+    }
+    request_replica(source, "region-2").await;
+    let id = running(node, Kind::AddReplica).await.id;
+    let stalled = listed(node, |it| it.id == id && it.stalled_ms.is_some()).await;
+    assert!(stalled.progress.contains("while its replication is paused"), "{stalled:?}");
+    // Its region no longer knows of a cause.
+    node.faults.set_network_faults(&[]);
+    await_state(node, &id, OperationState::Failed).await;
+    source.faults.set_network_faults(&[]);
+    assert_no_replica(&cluster).await;
+    cluster.stop().await;
+}

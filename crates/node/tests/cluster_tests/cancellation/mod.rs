@@ -1,0 +1,180 @@
+//! Cancels every kind of long operation in each of its phases, with a change of leader before and after the cancellation.
+//!
+//! A new [`Kind`] does not compile until [`phases`] has its rows.
+
+mod deadlines;
+mod jobs;
+mod members;
+mod stage;
+pub(super) mod tables;
+
+use crate::cluster_tests::harness::testing::{answered, eventually};
+use jobs::JobPhase;
+use members::{NodePhase, RegionPhase};
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{Operation, OperationState};
+use meridian_base::GroupId;
+use meridian_node::Node;
+use meridian_node::admin::operations::{Kind, cancel_operation, list_operations};
+use meridian_raft::Group;
+use stage::Stage;
+use std::sync::Arc;
+use std::time::Duration;
+use tables::TablePhase;
+
+/// Finds a node's replica of a control group.
+type Control = fn(&Node) -> Option<Group>;
+const REGION: Control = |node| node.hosting.group(GroupId::Region);
+const GLOBAL: Control = |node| node.hosting.global();
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Job(JobPhase),
+    Table(TablePhase),
+    Node(NodePhase),
+    Region(RegionPhase),
+}
+
+fn phases(kind: Kind) -> Vec<Phase> {
+    use {JobPhase::*, NodePhase::*, RegionPhase::*, TablePhase::*};
+    let jobs = |all: &[JobPhase]| all.iter().copied().map(Phase::Job).collect();
+    let tables = |all: &[TablePhase]| all.iter().copied().map(Phase::Table).collect();
+    match kind {
+        Kind::Backup => jobs(&[BackupCopying, BackupFinishing, BackupOfDeletedTable]),
+        Kind::Export => jobs(&[ExportQueued, ExportWriting, ExportWritingChanges]),
+        Kind::Import => jobs(&[ImportQueued, ImportLoading, ImportIndexing, ImportFilled]),
+        Kind::BulkPut => jobs(&[BulkPutQueued, BulkPutLoading]),
+        Kind::Restore => tables(&[JobQueued, RestoreReading, JobFilling]),
+        Kind::RebuildArchive => tables(&[JobQueued, JobFilling]),
+        Kind::VerifyBackup => tables(&[JobQueued, JobFilling, JobComparing]),
+        Kind::AddIndex => tables(&[IndexAllocating, IndexBackfilling]),
+        Kind::SplitTable => tables(&[SplitQueued]),
+        Kind::AddNode => vec![Phase::Node(Joining)],
+        Kind::Drain => vec![Phase::Node(Draining)],
+        Kind::RemoveNode => vec![Phase::Node(Removing)],
+        Kind::Evacuate => vec![Phase::Region(Evacuating)],
+        Kind::Failback => vec![Phase::Region(Recovering)],
+        Kind::AddRegion | Kind::RebuildRegion => vec![Phase::Region(Filling)],
+        Kind::AddReplica => {
+            vec![Phase::Region(ReplicaRequested), Phase::Region(ReplicaBackfilling)]
+        }
+        Kind::RemoveReplica => vec![Phase::Region(ReplicaDraining)],
+        // These have phases of their own, in `regions/table_moves.rs` and `strong`.
+        Kind::MoveTables | Kind::Convert => Vec::new(),
+        // The first is one log entry, and a partition's leader completes or rolls back the second at once.
+        Kind::RemoveRegion | Kind::Split => Vec::new(),
+    }
+}
+
+/// The rows that `select` accepts. The output of a failed test ends with the row that failed.
+fn rows<P>(select: impl Fn(Phase) -> Option<P>) -> impl Iterator<Item = (Kind, P)> {
+    let all =
+        Kind::ALL.iter().flat_map(|kind| phases(*kind).into_iter().map(move |it| (*kind, it)));
+    all.filter_map(move |(kind, phase)| {
+        let selected = select(phase)?;
+        println!("{kind:?} in {phase:?}");
+        Some((kind, selected))
+    })
+}
+
+async fn listed(node: &Node, is_meant: impl Fn(&Operation) -> bool) -> Operation {
+    answered(async || {
+        let all = list_operations(node).await.operations;
+        all.iter().find(|it| is_meant(it)).cloned().ok_or(all)
+    })
+    .await
+}
+
+async fn running(node: &Node, kind: Kind) -> Operation {
+    let verb = format!("{}/", kind.verb());
+    listed(node, |it| it.id.starts_with(&verb) && it.state == OperationState::Running).await
+}
+
+async fn await_state(node: &Node, id: &str, state: OperationState) -> Operation {
+    listed(node, |it| it.id == id && it.state == state).await
+}
+
+/// Returns once a control group has a leader in a later term.
+async fn change_leader(nodes: &[Arc<Node>], control: Control) {
+    let groups = || nodes.iter().filter_map(|node| control(node));
+    let leader =
+        async || groups().find_map(|it: Group| Some((it.leading()?, it))).ok_or("no leader");
+    let (first, _) = answered(async || leader().await).await;
+    eventually("another node leads", async || {
+        let (term, group) = answered(async || leader().await).await;
+        let voters = group.status().voters;
+        let mut others = nodes.iter().map(|node| node.id());
+        let next = others.find(|id| voters.contains(id) && Some(*id) != group.leader());
+        if let Some(next) = next.filter(|_| term <= first) {
+            let _ = group.hand_over_and_wait(next, Duration::from_secs(1)).await;
+        }
+        term > first
+    })
+    .await;
+}
+
+/// Tries to cancel the running operation of a kind between two changes of leader.
+async fn attempt(
+    nodes: &[Arc<Node>],
+    group: Control,
+    kind: Kind,
+) -> (String, Result<Operation, AdminError>) {
+    let node = &nodes[0];
+    let operation = running(node, kind).await;
+    change_leader(nodes, group).await;
+    let mut is_repeated = false;
+    let result = answered(async || match cancel_operation(node, &operation.id).await {
+        Err(AdminError::Unavailable(reason)) => {
+            is_repeated = true;
+            Err(reason)
+        }
+        // An attempt with an unknown outcome may have succeeded.
+        Err(_) if is_repeated && operation.cancellable => Ok(Ok(operation.clone())),
+        result => Ok(result),
+    })
+    .await;
+    change_leader(nodes, group).await;
+    assert_eq!(operation.cancellable, result.is_ok(), "{operation:?}: {result:?}");
+    (operation.id, result)
+}
+
+/// Returns the operation's id.
+async fn cancel(nodes: &[Arc<Node>], group: Control, kind: Kind) -> String {
+    let (id, result) = attempt(nodes, group, kind).await;
+    result.unwrap();
+    id
+}
+
+async fn assert_no_return(nodes: &[Arc<Node>], group: Control, kind: Kind) {
+    let refusal = attempt(nodes, group, kind).await.1.unwrap_err().to_string();
+    assert!(refusal.contains("past its point of no return"), "{refusal}");
+    assert!(running(&nodes[0], kind).await.progress.contains("past its point of no return"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_are_cancelled_in_every_phase() {
+    let stage = Stage::start(Duration::from_secs(3600)).await;
+    for (kind, phase) in rows(|it| if let Phase::Job(it) = it { Some(it) } else { None }) {
+        jobs::check(&stage, kind, phase).await;
+    }
+    stage.fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operations_on_tables_and_nodes_are_cancelled_in_every_phase() {
+    let stage = Stage::start(Duration::from_secs(3600)).await;
+    for (kind, phase) in rows(|it| if let Phase::Table(it) = it { Some(it) } else { None }) {
+        tables::check(&stage, kind, phase).await;
+    }
+    for (kind, phase) in rows(|it| if let Phase::Node(it) = it { Some(it) } else { None }) {
+        members::check_node(&stage, kind, phase).await;
+    }
+    stage.fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operations_on_regions_and_replicas_are_cancelled_in_every_phase() {
+    let rows = rows(|it| if let Phase::Region(it) = it { Some(it) } else { None });
+    futures_util::future::join_all(rows.map(|(kind, phase)| members::check_region(kind, phase)))
+        .await;
+}

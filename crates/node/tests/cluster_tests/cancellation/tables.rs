@@ -1,0 +1,151 @@
+//! The phases of restores, of the creation of an index, and of the split of a table.
+
+use super::await_state;
+use super::stage::Stage;
+use crate::cluster_tests::backup::archive::begin_restore;
+use crate::cluster_tests::harness::testing::{answered, change, definition, eventually};
+use meridian_admin::types::{OperationState, RestoreJobRequest, RestorePurpose, TableSplitRequest};
+use meridian_api::backend::Backend;
+use meridian_backup::restore::jobs as restore_jobs;
+use meridian_base::{NodeId, TableId};
+use meridian_control::region::{
+    Command, IndexChange, LaterSettings, PartitionPlacement, RestoreSource, TableSettings,
+};
+use meridian_control::table::{GlobalIndexDefinition, OnDemandMaximum, TableDefinition};
+use meridian_model::{
+    GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind, KeyRange,
+};
+use meridian_node::Node;
+use meridian_node::admin::operations::Kind;
+use meridian_node::admin::partitions::table_split;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TablePhase {
+    JobQueued,
+    JobFilling,
+    JobComparing,
+    RestoreReading,
+    IndexAllocating,
+    IndexBackfilling,
+    SplitQueued,
+}
+
+pub async fn check(stage: &Stage, kind: Kind, phase: TablePhase) {
+    use TablePhase::*;
+    let (node, before) = (stage.node(), stage.node().table("t").unwrap());
+    match phase {
+        JobQueued | JobFilling | JobComparing => hold_job(stage, kind, phase).await,
+        RestoreReading => restore_missing_objects(node).await,
+        IndexAllocating | IndexBackfilling => hold_index(stage, phase).await,
+        SplitQueued => {
+            stage.suspend("table operations").await;
+            let request = TableSplitRequest { table: "t".to_owned(), ..Default::default() };
+            answered(async || table_split(node, &request).await).await;
+        }
+    }
+    let id = stage.cancel(kind).await;
+    await_state(node, &id, OperationState::Cancelled).await;
+    stage.assert_no_leftovers().await;
+    eventually("the table is as before", async || {
+        let table = node.table("t").unwrap();
+        table.status == before.status && table.indexes.is_empty()
+    })
+    .await;
+    let after = node.table("t").unwrap();
+    assert_eq!((&after.definition, &after.partitions), (&before.definition, &before.partitions));
+    eventually("no job runs", async || {
+        node.control.region_state().restore_jobs().all(|it| !it.is_running())
+    })
+    .await;
+}
+
+async fn hold_job(stage: &Stage, kind: Kind, phase: TablePhase) {
+    let (node, name) = (stage.node(), format!("{kind:?}-{phase:?}"));
+    stage.suspend(if phase == TablePhase::JobQueued { "restore jobs" } else { "planner" }).await;
+    let purpose = match kind {
+        Kind::RebuildArchive => RestorePurpose::Rebuild,
+        Kind::VerifyBackup => RestorePurpose::Verify,
+        _ => RestorePurpose::Restore,
+    };
+    let (sources, at_ms) = ([(name.clone(), "t".to_owned())].into(), Some(stage.archived_ms));
+    let request = RestoreJobRequest { purpose, sources, at_ms, ..RestoreJobRequest::default() };
+    answered(async || restore_jobs::start(&node.restores, request.clone()).await).await;
+    if phase != TablePhase::JobQueued {
+        eventually("the table exists", async || node.table(&name).is_some()).await;
+    }
+    if phase == TablePhase::JobComparing {
+        stage.suspend("restore jobs").await;
+        stage.resume("planner");
+        eventually("it is filled", async || node.table(&name).unwrap().serves()).await;
+    }
+}
+
+/// Begins a restore of which the archive has no object.
+pub async fn restore_missing_objects(node: &Node) {
+    let source = RestoreSource {
+        owner: None,
+        table: TableId(999),
+        table_name: "gone".to_owned(),
+        table_arn: "arn".to_owned(),
+        backup_arn: None,
+        backup: None,
+        at_ms: node.now_ms(),
+        later: LaterSettings::default(),
+        is_scratch: false,
+        job: None,
+        test: None,
+    };
+    begin_restore(node, "restored", source).await;
+}
+
+/// The definition of table `t`, with an index.
+pub fn indexed_definition() -> TableDefinition {
+    let key = KeyAttribute::new("v", KeyKind::S);
+    let keys = KeyAttributes { partition: vec![key.clone()], sort: Vec::new() };
+    let index = GlobalIndex {
+        name: "by-v".to_owned(),
+        keys,
+        projection: IndexProjection::All,
+        vector: None,
+    };
+    let index = GlobalIndexDefinition {
+        index,
+        throughput: None,
+        on_demand: OnDemandMaximum::default(),
+        warm: None,
+    };
+    let mut indexed = TableDefinition { global_indexes: vec![index], ..definition() };
+    indexed.attributes.push(key);
+    indexed
+}
+
+/// Takes the planner's steps for a new index. Its only replica is on node 3, which is cut off to hold the backfill.
+async fn hold_index(stage: &Stage, phase: TablePhase) {
+    let (node, wanted) = (stage.node(), indexed_definition());
+    stage.suspend("planner").await;
+    stage.fleet.node(3).options.switch.set(phase == TablePhase::IndexBackfilling);
+    let settings = TableSettings {
+        attributes: wanted.attributes[1..].to_vec(),
+        indexes: vec![IndexChange::Create(wanted.global_indexes[0].clone())],
+        ..TableSettings::default()
+    };
+    let is_defined = || !node.table("t").unwrap().definition.global_indexes.is_empty();
+    change(async || node.update_table("t", settings.clone()).await, is_defined).await;
+    eventually("the index is being created", async || {
+        let table = node.table("t").unwrap();
+        let step = match table.index("by-v") {
+            Some(index) if index.backfilling || phase == TablePhase::IndexAllocating => {
+                return true;
+            }
+            Some(index) => Command::TableActive { table: index.id },
+            None => {
+                let (range, voters, first_leader) = (KeyRange::full(), vec![NodeId(3)], NodeId(3));
+                let partitions = vec![PartitionPlacement { range, voters, first_leader }];
+                Command::MakeIndex { table: table.id, index: "by-v".to_owned(), partitions }
+            }
+        };
+        let _ = node.control.region(&step).await;
+        false
+    })
+    .await;
+}
