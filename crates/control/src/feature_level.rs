@@ -129,6 +129,9 @@ pub enum Feature {
     VaultRewrap,
     /// The names of the removed plans whose backups a plan expires.
     PlanAdoption,
+    /// The commands that abort backups, exports, imports and bulk puts or record their progress, and the notes on
+    /// stalled operations.
+    Cancellation,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -193,6 +196,7 @@ impl Feature {
             Feature::IdentityReset => FeatureLevel(4),
             Feature::VaultRewrap => FeatureLevel(4),
             Feature::PlanAdoption => FeatureLevel(4),
+            Feature::Cancellation => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -248,6 +252,7 @@ impl Feature {
             Feature::IdentityReset => "resetting the access keys",
             Feature::VaultRewrap => "rewrapping the keys of a vault",
             Feature::PlanAdoption => "`adopt` in a backup plan",
+            Feature::Cancellation => "cancelling a backup, an export or an import",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

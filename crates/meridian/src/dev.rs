@@ -164,6 +164,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,
         traces: None,
         repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
+        operation_deadline_s: meridian_server::config::OPERATION_DEADLINE_S_DEFAULT,
         snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
         // Application tests often read an index immediately after a write.
         index_read_wait: Duration::from_millis(100),

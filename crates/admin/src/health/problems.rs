@@ -39,6 +39,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
     status.identities.iter().for_each(|known| of_identities(known, report));
     super::differences::find(status, report);
     super::backups::find(status, report);
+    super::operations::find(status, report);
     super::plans::find(status, report);
     super::triggers::find(status, report);
     super::tables::find(status, report);

@@ -40,6 +40,9 @@ pub struct ClusterStatus {
     /// The additions and rebuilds of regions that are running or have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incomplete_regions: Vec<super::Operation>,
+    /// The operations that make no progress, or were given up for that within a day.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_operations: Vec<super::Operation>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differing_replicas: Vec<DifferingReplicas>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -117,6 +117,7 @@ pub async fn options(
             bytes_per_s_max: config.comparison.bytes_per_s_max,
         },
         repair_delay_ms: config.repair_delay_ms,
+        operation_deadline: std::time::Duration::from_secs(config.operation_deadline_s),
         snapshot_bytes_per_s_max: config.snapshot_bytes_per_s_max,
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: config.index_read_wait,

@@ -201,6 +201,7 @@ impl Shape {
             slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,
             traces: None,
             repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
+            operation_deadline_s: meridian_server::config::OPERATION_DEADLINE_S_DEFAULT,
             snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
             index_read_wait: Duration::ZERO,
             archive: Some(archive),

@@ -128,6 +128,7 @@ pub async fn status(node: &Node) -> ClusterStatus {
         archive_failures: archive_failures.collect(),
         triggers,
         incomplete_regions: incomplete_regions(node),
+        stalled_operations: super::operations::stalled_operations(node),
         cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
         feature_level: Some(global.feature_level().0),
         node: node.id().0,

@@ -74,6 +74,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "peer addresses",
         "performance",
         "node lifecycles",
+        "operation deadlines",
         "operations",
         "planner",
         "region catch-up",

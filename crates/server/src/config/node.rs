@@ -63,6 +63,7 @@ struct RawNodeConfig {
     busy_disk_bytes_per_s: Field<u64>,
     region_failure_policy: Field<String>,
     silence_ms: Field<u64>,
+    operation_deadline_s: Field<u64>,
     repair_delay_ms: Field<u64>,
     snapshot_bytes_per_s_max: Field<u64>,
     compare_interval_s: Field<u64>,
@@ -168,6 +169,7 @@ pub struct NodeConfig {
     pub silence: Duration,
     /// How long a node must be unreachable before its replicas are recreated elsewhere.
     pub repair_delay_ms: u64,
+    pub operation_deadline_s: u64,
     pub snapshot_bytes_per_s_max: u64,
     pub comparison: ComparisonConfig,
     /// How long reads of global indexes wait at most for writes before them.
@@ -302,6 +304,9 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     let silence_ms = r.or("silence_ms", raw.silence_ms, SILENCE_MS_DEFAULT);
     let comparison =
         ComparisonConfig::read(&mut r, raw.compare_interval_s, raw.compare_bytes_per_s_max);
+    let operation_deadline_s =
+        r.or("operation_deadline_s", raw.operation_deadline_s, OPERATION_DEADLINE_S_DEFAULT);
+    r.within("operation_deadline_s", operation_deadline_s, 600..=31_536_000);
     let repair_delay_ms = r.or("repair_delay_ms", raw.repair_delay_ms, REPAIR_DELAY_MS_DEFAULT);
     let snapshot_bytes_per_s_max = r.or(
         "snapshot_bytes_per_s_max",
@@ -422,6 +427,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             region_failure_policy: policy,
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
+            operation_deadline_s,
             comparison,
             slow_request_ms,
             traces,
@@ -449,6 +455,8 @@ pub const PARTITIONS_DEFAULT: u32 = 4;
 pub const DISK_FREE_BYTES_MIN_DEFAULT: u64 = 256 * 1024 * 1024;
 /// Silence after which `auto` marks a region Lost, unless set.
 pub const SILENCE_MS_DEFAULT: u64 = 3_000;
+/// Outlasts the outage of a store that is repaired on the same day.
+pub const OPERATION_DEADLINE_S_DEFAULT: u64 = 24 * 3600;
 /// Long enough for a reboot.
 pub const REPAIR_DELAY_MS_DEFAULT: u64 = 300_000;
 /// Far below what any working disk sustains.

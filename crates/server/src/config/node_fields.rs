@@ -196,6 +196,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "Combined rate limit, in bytes per second, for what this node scans for comparisons.",
     ),
     doc(
+        "operation_deadline_s",
+        "an integer from 600 to 31536000",
+        "`86400`",
+        "How long a long operation, such as a backup, may make no progress before it is given up. Use the same value on all nodes.",
+    ),
+    doc(
         "repair_delay_ms",
         "an integer from 3000 to 604800000",
         "`300000`",

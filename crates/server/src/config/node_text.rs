@@ -46,6 +46,7 @@ impl NodeConfig {
             format!("busy_disk_bytes_per_s = {}", self.busy_disk_bytes_per_s),
             format!("region_failure_policy = \"{policy}\""),
             format!("silence_ms = {}", self.silence.as_millis()),
+            format!("operation_deadline_s = {}", self.operation_deadline_s),
             format!("repair_delay_ms = {}", self.repair_delay_ms),
             format!("snapshot_bytes_per_s_max = {}", self.snapshot_bytes_per_s_max),
             format!("index_read_wait_ms = {}", self.index_read_wait.as_millis()),

@@ -55,6 +55,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         delays: Delays::default(),
         auto_fail_ms: None,
         repair_delay_ms: 300_000,
+        operation_deadline: Duration::from_secs(24 * 3600),
         snapshot_bytes_per_s_max: 0,
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: Duration::ZERO,

@@ -275,6 +275,7 @@ impl Host {
             delays: Default::default(),
             auto_fail_ms: plan.auto_fail_ms,
             repair_delay_ms: plan.repair_delay_ms,
+            operation_deadline: std::time::Duration::from_secs(24 * 3600),
             snapshot_bytes_per_s_max: 1 << 20,
             rollback_check_timeout: ROLLBACK_CHECK_TIMEOUT,
             index_read_wait: Duration::ZERO,
