@@ -26,7 +26,7 @@ const HAS_LEFT: &str =
 
 /// A change of a table's consistency that is in progress, as one region sees it.
 pub struct Conversion {
-    /// Includes the reason if it cannot be cancelled.
+    /// If it cannot be cancelled, the reason.
     pub progress: String,
     pub is_cancellable: bool,
 }
@@ -47,7 +47,12 @@ impl Conversion {
             (Phase::Shared, None) if strong.is_converting => {
                 ("changing the members of its partitions".to_owned(), true)
             }
-            (Phase::Shared, None) => (format!("waiting for a region to join: {IS_STRONG}"), false),
+            (Phase::Shared, None) => (
+                format!(
+                    "it waits for a region to join, and is past its point of no return: {IS_STRONG}"
+                ),
+                false,
+            ),
             (Phase::Ending { keeper }, _) if strong.is_converting => (
                 format!("the conversion was cancelled, and the table is returning to {keeper}"),
                 false,
@@ -59,7 +64,9 @@ impl Conversion {
                 format!("the table is returning to one region: see convert/{keeper}/{name}"),
                 false,
             ),
-            (Phase::Ended { .. }, _) => (HAS_LEFT.to_owned(), false),
+            (Phase::Ended { .. }, _) => {
+                (format!("it is past its point of no return: {HAS_LEFT}"), false)
+            }
             (Phase::Abandoned, _) => ("the table is being deleted".to_owned(), false),
         };
         Some(Conversion { progress, is_cancellable })

@@ -5,7 +5,7 @@ use meridian_base::{BackupId, NodeId, TableId};
 use meridian_control::global;
 use meridian_control::global::operations::{Executor, Outcome};
 use meridian_control::node::Lifecycle;
-use meridian_control::region::{JobId, Mark};
+use meridian_control::region::{JobId, Mark, TableRecord};
 
 macro_rules! kinds {
     ($($kind:ident = $verb:literal,)*) => {
@@ -52,6 +52,8 @@ kinds! {
 pub(super) enum Cancellation {
     AbortEvacuation,
     End(Executor),
+    Move(u64),
+    Conversion(Box<TableRecord>),
     CancelDrain(NodeId),
     RemoveJoining(NodeId, Lifecycle),
     /// A command that takes effect only while the replica is being created.

@@ -17,8 +17,8 @@ pub(super) async fn of_region(node: &Node, record: &recorded::Operation) -> Entr
     let (kind, cancellation) = match &record.work {
         Work::Evacuate(_) => (Kind::Evacuate, Ok(Cancellation::AbortEvacuation)),
         Work::Failback(_) => (Kind::Failback, end),
-        Work::Move(_) => (Kind::MoveTables, end),
-        Work::Remove(_) => (Kind::RemoveRegion, end),
+        Work::Move(_) => (Kind::MoveTables, Ok(Cancellation::Move(record.id))),
+        Work::Remove(_) => (Kind::RemoveRegion, no_return("the region is removed")),
         Work::Add(work) => {
             let kind = if work.is_rebuild { Kind::RebuildRegion } else { Kind::AddRegion };
             let joining = "its nodes are joining, which ends or fails within two minutes";

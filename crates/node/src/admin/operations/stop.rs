@@ -65,6 +65,10 @@ async fn execute(
                 .await
                 .map(done);
         }
+        Cancellation::Move(id) => return node.replication.cancel_move(id).await.map(done),
+        Cancellation::Conversion(table) => {
+            return node.replication.cancel_conversion(&table).await.map(done);
+        }
         Cancellation::RemoveReplica(remove) => {
             return propose_globally(node, &remove).await.map(done);
         }

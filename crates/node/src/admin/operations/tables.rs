@@ -6,7 +6,9 @@ use super::entry::{Cancellation, Entry, Kind, Measure, Watch, no_return};
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{IndexRecord, RegionState, TableRecord};
-use meridian_control::table::{IndexStatus, TableStatus};
+use meridian_control::strong::Phase;
+use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
+use meridian_replication::global_tables::conversions::Conversion;
 
 pub(super) fn of_table(
     state: &RegionState,
@@ -34,13 +36,23 @@ fn filled(table: &TableRecord, pending: usize) -> String {
 }
 
 fn of_conversion(state: &RegionState, table: &TableRecord) -> Option<Entry> {
-    table
-        .global
-        .as_ref()
-        .filter(|it| it.is_changing_mode() && it.replicas.contains_key(state.name()))?;
-    let progress = "changing the members of its partitions".to_owned();
-    let cancellation = Err("only UpdateTable reverses a conversion".to_owned());
-    Some(Entry::new(Kind::Convert, state.name(), &table.name, progress, cancellation))
+    let Conversion { progress, is_cancellable } = Conversion::of(table, state.name())?;
+    let (progress, cancellation) = match is_cancellable {
+        true => (progress, Ok(Cancellation::Conversion(Box::new(table.clone())))),
+        false => ("changing the table's consistency".to_owned(), Err(progress)),
+    };
+    let (strong, statuses) = (table.strong()?, table.global.as_ref()?.statuses());
+    // A reversal, and the cancellation of either change, has its own measure of progress.
+    let stage = 2 * u64::from(strong.round) + u64::from(strong.phase != Phase::Shared);
+    let joined = statuses.filter(|(_, status)| *status == ReplicaStatus::Active).count();
+    let shared = table.partitions.iter().filter(|id| id.is_cluster_wide());
+    let voters: usize =
+        shared.filter_map(|id| state.partitions().get(id)).map(|it| it.replicas.voters.len()).sum();
+    let done = (joined + voters) as u64;
+    let watch = Watch::of_table(table.id, strong.since_ms + stage, done, Measure::None);
+    let entry = Entry::new(Kind::Convert, state.name(), &table.name, progress, cancellation);
+    // One region does not see the progress of the others, so it must not undo their work.
+    Some(entry.watched(Watch { gives_up: false, ..watch }))
 }
 
 fn of_index(

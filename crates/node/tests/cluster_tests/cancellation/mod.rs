@@ -25,7 +25,7 @@ use tables::TablePhase;
 /// Finds a node's replica of a control group.
 type Control = fn(&Node) -> Option<Group>;
 const REGION: Control = |node| node.hosting.group(GroupId::Region);
-const GLOBAL: Control = |node| node.hosting.global();
+pub(super) const GLOBAL: Control = |node| node.hosting.global();
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
@@ -95,7 +95,7 @@ async fn await_state(node: &Node, id: &str, state: OperationState) -> Operation 
 }
 
 /// Returns once a control group has a leader in a later term.
-async fn change_leader(nodes: &[Arc<Node>], control: Control) {
+pub(super) async fn change_leader(nodes: &[Arc<Node>], control: Control) {
     let groups = || nodes.iter().filter_map(|node| control(node));
     let leader =
         async || groups().find_map(|it: Group| Some((it.leading()?, it))).ok_or("no leader");

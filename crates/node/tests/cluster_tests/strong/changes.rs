@@ -2,6 +2,7 @@
 
 use super::conversion::undo;
 use super::{await_joined, await_voters, region, start, three_replicas};
+use crate::cluster_tests::cancellation::{GLOBAL, change_leader};
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, make_table, put, region_fault, strong_get,
     suspend_planner,
@@ -31,7 +32,7 @@ fn status_in(node: &Node, number: u64) -> Option<ReplicaStatus> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
-    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let cluster = start(&[1, 2, 3], |it| it.operation_deadline = Duration::from_secs(1)).await;
     let (home, third) = (cluster.node(1), cluster.node(3));
     third.tasks.set_suspended("global tables", true);
     begin_conversion(home).await;
@@ -46,8 +47,9 @@ async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
     let fail = Command::Strong { name: "t".to_owned(), table: table.id, since_ms, change: failed };
     answered(async || third.change_globally(&fail).await).await;
     make_table(third).await;
-    eventually("the operation names the conflict", async || {
-        let listed = list_operations(home).await.operations;
+    eventually("the operation is stalled, and names the conflict", async || {
+        let mut listed = list_operations(home).await.operations;
+        listed.retain(|it| it.stalled_ms.is_some());
         listed.iter().any(|it| it.cancellable && it.progress.contains("region-3 has another table"))
     })
     .await;
@@ -110,8 +112,10 @@ async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
             eventually("region 2 has replicas", async || second.hosting.partitions().len() == 2)
                 .await;
         }
+        change_leader(&cluster.nodes, GLOBAL).await;
         // The node that receives the command takes no further part.
         cancel(if is_joining { second } else { home }).await.unwrap();
+        change_leader(&cluster.nodes, GLOBAL).await;
         third.tasks.set_suspended("global tables", false);
         eventually("only the home region has anything left", async || {
             home.table("t").unwrap().global.is_none()
