@@ -34,6 +34,8 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The checks without progress after which an operation is shown as stalled.
 const IDLE_CHECKS: u32 = 3;
+/// A longer gap between two checks means that the process was paused, and with it the operations.
+const OBSERVED_INTERVALS_MAX: u32 = 3;
 /// The unfinished partitions of a backup whose objects a check lists.
 const LISTED_PARTITIONS_MAX: usize = 16;
 
@@ -96,7 +98,8 @@ impl Deadlines {
     fn stalls(&mut self, measured: &[(&Entry, &Watch, Mark)]) -> BTreeMap<String, Stall> {
         let (now, state) = (rt::now(), self.node.control.region_state());
         let (before, mut best) = self.previous.take().unwrap_or((now, BTreeMap::new()));
-        let elapsed_ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
+        let elapsed = (now - before).min(interval(&self.node) * OBSERVED_INTERVALS_MAX);
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let (mut idle, mut marks, mut is_memory_used) = (Vec::new(), BTreeMap::new(), false);
         for &(entry, watch, mark) in measured {
             let (id, instance) = (&entry.operation.id, watch.instance);
@@ -219,9 +222,15 @@ fn outage(node: &Node, kind: Kind, table: Option<TableId>) -> Option<String> {
     Some(format!("partition {} has no majority", down.id))
 }
 
+/// Includes the entries of the table's global indexes, which may still be filling when it has all its items.
 async fn items(node: &Node, table: TableId) -> u64 {
-    let partitions = node.control.region_state().table_by_id(table).map(|it| it.partitions.clone());
-    let known = node.contents(partitions.unwrap_or_default()).await;
+    let state = node.control.region_state();
+    let Some(table) = state.table_by_id(table) else { return 0 };
+    let mut partitions = table.partitions.clone();
+    for index in table.indexes.iter().filter_map(|index| state.table_by_id(index.id)) {
+        partitions.extend(&index.partitions);
+    }
+    let known = node.contents(partitions).await;
     known.values().filter_map(|contents| contents.sizes.first()).map(|(items, _)| items).sum()
 }
 
