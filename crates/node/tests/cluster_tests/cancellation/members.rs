@@ -15,7 +15,7 @@ use meridian_control::global::{self, RegionStatus};
 use meridian_control::node::Intent;
 use meridian_control::region::Command;
 use meridian_node::Node;
-use meridian_node::admin::operations::Kind;
+use meridian_node::admin::operations::{Kind, cancel_operation};
 use meridian_partition::Consumer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,6 +35,7 @@ pub enum RegionPhase {
     Evacuating,
     Recovering,
     Filling,
+    Removed,
     ReplicaRequested,
     ReplicaBackfilling,
     ReplicaDraining,
@@ -102,6 +103,7 @@ pub async fn check_region(kind: Kind, phase: RegionPhase) {
     match phase {
         Evacuating | Recovering => status_change(&cluster, kind).await,
         Filling => filling(&mut cluster, kind).await,
+        Removed => removed(&mut cluster).await,
         ReplicaRequested | ReplicaBackfilling => new_replica(&cluster, phase).await,
         ReplicaDraining => leaving_replica(&cluster).await,
     }
@@ -163,6 +165,18 @@ async fn filling(cluster: &mut Cluster, kind: Kind) {
     let id = cancel(&cluster.nodes, super::GLOBAL, kind).await;
     await_state(&node, &id, OperationState::Cancelled).await;
     node.faults.set_network_faults(&[]);
+}
+
+/// A removal is one log entry, so it has no phase in which it runs.
+async fn removed(cluster: &mut Cluster) {
+    let node = Arc::clone(cluster.node(1));
+    cluster.nodes.remove(1).stop().await;
+    answered(async || node.regions.region_fail(SUBJECT, None, true).await).await;
+    answered(async || node.regions.region_remove(SUBJECT, true).await).await;
+    let id = format!("{}/{SUBJECT}", Kind::RemoveRegion.verb());
+    assert!(!await_state(&node, &id, OperationState::Completed).await.cancellable);
+    let refusal = cancel_operation(&node, &id).await.unwrap_err().to_string();
+    assert!(refusal.contains("cannot be cancelled"), "{refusal}");
 }
 
 async fn new_replica(cluster: &Cluster, phase: RegionPhase) {

@@ -48,6 +48,7 @@ fn phases(kind: Kind) -> Vec<Phase> {
         Kind::RebuildArchive => tables(&[JobQueued, JobFilling]),
         Kind::VerifyBackup => tables(&[JobQueued, JobFilling, JobComparing]),
         Kind::AddIndex => tables(&[IndexAllocating, IndexBackfilling]),
+        Kind::Split => tables(&[SplitBegun]),
         Kind::SplitTable => tables(&[SplitQueued]),
         Kind::AddNode => vec![Phase::Node(Joining)],
         Kind::Drain => vec![Phase::Node(Draining)],
@@ -59,10 +60,14 @@ fn phases(kind: Kind) -> Vec<Phase> {
             vec![Phase::Region(ReplicaRequested), Phase::Region(ReplicaBackfilling)]
         }
         Kind::RemoveReplica => vec![Phase::Region(ReplicaDraining)],
-        // These have phases of their own, in `regions/table_moves.rs` and `strong`.
+        Kind::RemoveRegion => vec![Phase::Region(Removed)],
+        // In `regions/table_moves.rs`:
+        // - `a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_completed`
+        // In `strong/changes.rs`:
+        // - `a_conversion_is_cancelled_before_and_while_the_regions_join`
+        // - `a_reversal_that_waits_for_the_former_leader_of_its_keeper_is_cancelled`
+        // - `groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_again`
         Kind::MoveTables | Kind::Convert => Vec::new(),
-        // The first is one log entry, and a partition's leader completes or rolls back the second at once.
-        Kind::RemoveRegion | Kind::Split => Vec::new(),
     }
 }
 

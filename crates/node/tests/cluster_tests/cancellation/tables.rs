@@ -1,4 +1,4 @@
-//! The phases of restores, of the creation of an index, and of the split of a table.
+//! The phases of restores, of the creation of an index, and of splits.
 
 use super::await_state;
 use super::stage::Stage;
@@ -9,7 +9,8 @@ use meridian_api::backend::Backend;
 use meridian_backup::restore::jobs as restore_jobs;
 use meridian_base::{NodeId, TableId};
 use meridian_control::region::{
-    Command, IndexChange, LaterSettings, PartitionPlacement, RestoreSource, TableSettings,
+    Command, IndexChange, LaterSettings, PartitionPlacement, RestoreSource, SplitCommand,
+    TableSettings,
 };
 use meridian_control::table::{GlobalIndexDefinition, OnDemandMaximum, TableDefinition};
 use meridian_model::{
@@ -18,6 +19,8 @@ use meridian_model::{
 use meridian_node::Node;
 use meridian_node::admin::operations::Kind;
 use meridian_node::admin::partitions::table_split;
+use meridian_partition::split::boundary;
+use meridian_placement::splits::procedure::Splitter;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TablePhase {
@@ -27,6 +30,7 @@ pub enum TablePhase {
     RestoreReading,
     IndexAllocating,
     IndexBackfilling,
+    SplitBegun,
     SplitQueued,
 }
 
@@ -37,6 +41,7 @@ pub async fn check(stage: &Stage, kind: Kind, phase: TablePhase) {
         JobQueued | JobFilling | JobComparing => hold_job(stage, kind, phase).await,
         RestoreReading => restore_missing_objects(node).await,
         IndexAllocating | IndexBackfilling => hold_index(stage, phase).await,
+        SplitBegun => return check_split(stage).await,
         SplitQueued => {
             stage.suspend("table operations").await;
             let request = TableSplitRequest { table: "t".to_owned(), ..Default::default() };
@@ -57,6 +62,36 @@ pub async fn check(stage: &Stage, kind: Kind, phase: TablePhase) {
         node.control.region_state().restore_jobs().all(|it| !it.is_running())
     })
     .await;
+}
+
+/// The split of a partition refuses the cancellation, and its leader then rolls it back.
+async fn check_split(stage: &Stage) {
+    let node = stage.node();
+    let parent = node.table("t").unwrap().partitions[0];
+    // The claims keep every replica from concluding the split.
+    let mut claims = Vec::new();
+    for member in stage.nodes() {
+        let claim = || Splitter::claim(&member.splits, &member.hosting.partition(parent)?);
+        claims.push(answered(async || claim().ok_or("not hosted")).await);
+    }
+    let is_splitting = || node.table("t").unwrap().has_split_in_progress();
+    eventually("the split has begun", async || {
+        let record = node.control.region_state().partitions().get(&parent).cloned().unwrap();
+        let begin = SplitCommand::Begin {
+            parent,
+            expected_epoch: record.epoch,
+            key: boundary::by_hash(&record.range).unwrap(),
+            leader: node.id(),
+            is_intermediate: false,
+        };
+        let _ = node.control.region(&Command::Split(begin)).await;
+        is_splitting()
+    })
+    .await;
+    stage.assert_no_return(Kind::Split).await;
+    drop(claims);
+    eventually("it is rolled back", async || !is_splitting()).await;
+    assert_eq!(node.table("t").unwrap().partitions[0], parent);
 }
 
 async fn hold_job(stage: &Stage, kind: Kind, phase: TablePhase) {
