@@ -195,8 +195,7 @@ fn outage(node: &Node, kind: Kind, table: Option<TableId>) -> Option<String> {
     let (global, state) = (node.control.global_state(), node.control.region_state());
     let own = &node.options.region;
     let shared = table.and_then(|id| global.table_by_id(id));
-    let shared =
-        shared.filter(|_| matches!(kind, Kind::AddReplica | Kind::RemoveReplica | Kind::Convert));
+    let shared = shared.filter(|_| matches!(kind, Kind::AddReplica | Kind::RemoveReplica));
     for region in shared.into_iter().flat_map(|it| it.replicas.keys()).chain([own]) {
         let status = &global.regions().get(region)?.status;
         if !status.is_active() {

@@ -41,10 +41,11 @@ fn of_conversion(state: &RegionState, table: &TableRecord) -> Option<Entry> {
         true => (progress, Ok(Cancellation::Conversion(Box::new(table.clone())))),
         false => ("changing the table's consistency".to_owned(), Err(progress)),
     };
-    let (strong, statuses) = (table.strong()?, table.global.as_ref()?.statuses());
+    let global = table.global.as_ref()?;
+    let strong = global.strong.as_ref()?;
     // A reversal, and the cancellation of either change, has its own measure of progress.
     let stage = 2 * u64::from(strong.round) + u64::from(strong.phase != Phase::Shared);
-    let joined = statuses.filter(|(_, status)| *status == ReplicaStatus::Active).count();
+    let joined = global.statuses().filter(|(_, status)| *status == ReplicaStatus::Active).count();
     let shared = table.partitions.iter().filter(|id| id.is_cluster_wide());
     let voters: usize =
         shared.filter_map(|id| state.partitions().get(id)).map(|it| it.replicas.voters.len()).sum();
