@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderName, StatusCode};
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,6 +41,11 @@ pub fn readiness(check: Result<(), String>) -> HttpResponse {
     }
 }
 
+/// The body of a request: hyper's, or the complete one of a [simulation](crate::simulation).
+pub trait RequestBody: Body<Data = Bytes, Error: Send> + Send + Unpin {}
+
+impl<B: Body<Data = Bytes, Error: Send> + Send + Unpin> RequestBody for B {}
+
 /// Why a request body was not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyError {
@@ -62,7 +67,7 @@ impl From<Exhausted> for BodyError {
 
 /// Reads a whole body of at most `bytes_max`, within `time`; `take` is asked for the memory of each part of it.
 pub async fn read_body(
-    body: Incoming,
+    body: impl RequestBody,
     bytes_max: usize,
     time: Duration,
     take: impl FnMut(usize) -> Result<(), Exhausted>,
@@ -79,7 +84,7 @@ pub async fn read_body(
 }
 
 async fn collect_body(
-    mut body: Incoming,
+    mut body: impl RequestBody,
     bytes_max: usize,
     mut take: impl FnMut(usize) -> Result<(), Exhausted>,
 ) -> Result<Bytes, BodyError> {
@@ -108,7 +113,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a body that nobody needs, since many clients read no answer before they have sent all. False if it is long or
 /// slow: then the connection has to end.
-pub(crate) async fn forget_body(mut body: Incoming) -> bool {
+pub(crate) async fn forget_body(mut body: impl RequestBody) -> bool {
     let forgetting = async {
         let mut bytes = 0;
         while let Some(frame) = body.frame().await {

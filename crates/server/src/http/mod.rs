@@ -20,7 +20,7 @@ mod terraform;
 mod tests;
 
 use crate::answers::{
-    BodyError, REQUEST_ID, RequestIds, answer, forget_body, read_body, readiness, text,
+    BodyError, REQUEST_ID, RequestBody, RequestIds, answer, forget_body, read_body, readiness, text,
 };
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
@@ -50,8 +50,9 @@ use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 pub(crate) use protocol::Protocol;
 
@@ -229,7 +230,7 @@ impl DynamoEdge {
     async fn operation(
         &self,
         head: &Parts,
-        body: Incoming,
+        body: impl RequestBody,
         origin: Origin,
         standing: &Standing,
         id: &HeaderValue,
@@ -298,7 +299,7 @@ impl DynamoEdge {
         &self,
         head: &Parts,
         (protocol, id): (Protocol, &HeaderValue),
-        body: Incoming,
+        body: impl RequestBody,
         origin: Origin,
         standing: &Standing,
         call: &mut Option<Call>,
@@ -384,12 +385,10 @@ impl DynamoEdge {
             _ => unknown_operation(),
         }
     }
-}
 
-impl Answer for DynamoEdge {
-    async fn answer(
+    pub(crate) async fn respond(
         &self,
-        mut request: Request<Incoming>,
+        mut request: Request<impl RequestBody>,
         caller: Caller,
         standing: &Standing,
     ) -> HttpResponse {
@@ -412,6 +411,17 @@ impl Answer for DynamoEdge {
             cross_origin(response.headers_mut());
         }
         response
+    }
+}
+
+impl Answer for DynamoEdge {
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> impl Future<Output = HttpResponse> + Send {
+        self.respond(request, caller, standing)
     }
 
     fn panicked(&self) -> HttpResponse {

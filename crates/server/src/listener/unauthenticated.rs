@@ -82,7 +82,6 @@ struct Membership {
 
 impl Standing {
     /// That of a standalone unauthenticated connection.
-    #[cfg(test)]
     pub(crate) fn unauthenticated(address: IpAddr) -> Self {
         ConnectionTracker::new(ListenLimits::default()).enter(address).0
     }

@@ -93,11 +93,9 @@ impl RouterAdmin {
             Ok(request) => request.region,
             Err(invalid) => return error(StatusCode::BAD_REQUEST, &invalid.to_string()),
         };
-        if !self.shared.choice().readmit(&region) {
+        if !self.shared.readmit(&region) {
             return error(StatusCode::NOT_FOUND, &format!("no region {region}"));
         }
-        tracing::info!(region = region.as_str(), "region is eligible for traffic again");
-        self.shared.announce();
         json(StatusCode::OK, &self.status().to_json())
     }
 }

@@ -1,10 +1,12 @@
 //! Handles client requests at the global and the regional listener.
 
+pub(super) mod simulated;
+
 use super::forward::{NoAnswer, forward};
 use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
 use super::{Shared, streams};
-use crate::answers::{REQUEST_ID, RequestIds, read_body, text};
+use crate::answers::{REQUEST_ID, RequestBody, RequestIds, read_body, text};
 use crate::http::{JSON_1_0, LEADER, Protocol, TARGET, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::load_shedding::{self, RequestMemory};
@@ -111,7 +113,7 @@ impl RouterEdge {
 
     async fn pass_on(
         &self,
-        request: Request<Incoming>,
+        request: Request<impl RequestBody>,
         caller: Caller,
         standing: &Standing,
         is_regional: bool,

@@ -137,6 +137,7 @@ pub(super) async fn forward(
             tried.clear();
             let change = async {
                 tokio::select! {
+                    biased;
                     _ = course.changed() => {}
                     _ = risen.changed() => {}
                     () = tokio::time::sleep(ROUND_BACKOFF), if again => {}

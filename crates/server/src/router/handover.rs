@@ -66,6 +66,7 @@ pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
     shared.last_held.send_replace(Some(Instant::now()));
     if hold == Hold::Fence && shared.choice().fenced(shared.since_begin()) {
         overrides().increment(1);
+        shared.simulation.iter().for_each(|it| it.overrode_fence());
         tracing::warn!(
             "cannot read the outcome of a handover; the traffic continues without its protection, as in a failover"
         );
@@ -94,8 +95,7 @@ pub(super) async fn poll_while_held(shared: Arc<Shared>, region: usize) {
         let _ = last_held.wait_for(is_holding).await;
         let endpoints = shared.admin_endpoints(region);
         if let Some(endpoint) = endpoints.get(turn % endpoints.len().max(1)) {
-            let client =
-                NodeAdmin::new(&shared.config, endpoint, POLL_TIMEOUT + shared.config.latency);
+            let client = NodeAdmin::new(&shared, endpoint, POLL_TIMEOUT + shared.config.latency);
             let course = shared.course.borrow().clone();
             while let Ok(response) = client.get("/admin/regions").await {
                 probe::absorb(&shared, &response);
@@ -127,7 +127,7 @@ pub(super) async fn request(shared: Arc<Shared>) {
         let Some(endpoint) = endpoints.get(turn % endpoints.len().max(1)) else { continue };
         turn += 1;
         let (client, name) =
-            (NodeAdmin::new(&shared.config, endpoint, REQUEST_TIMEOUT), shared.name(region));
+            (NodeAdmin::new(&shared, endpoint, REQUEST_TIMEOUT), shared.name(region));
         match client.post(&format!("/admin/region/{name}/handover"), &json!({"token": token})).await
         {
             Ok(_) => _ = shared.last_held.send_replace(Some(Instant::now())),

@@ -11,10 +11,10 @@
 use super::node::Node;
 use super::{Shared, probe};
 use crate::config::{Address, RouterConfig};
+use meridian_runtime as rt;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
-use tokio::task::JoinSet;
 
 /// The nodes that the cluster named beside those of the configuration.
 #[derive(Default)]
@@ -27,8 +27,13 @@ pub(super) struct Membership {
 struct Named {
     admin: Option<Address>,
     node: Arc<Node>,
-    /// Dropped with this, which ends the probes.
-    _probes: JoinSet<()>,
+    probes: rt::JoinHandle<()>,
+}
+
+impl Drop for Named {
+    fn drop(&mut self) {
+        self.probes.abort();
+    }
 }
 
 impl Membership {
@@ -45,10 +50,9 @@ impl Membership {
             let Ok(address) = client.parse::<Address>() else { continue };
             let named = self.nodes.entry((region, client)).or_insert_with(|| {
                 tracing::info!(node = %address, "the cluster has a node that is missing from the router's configuration");
-                let node = Arc::new(Node::in_region(&shared.config, address, region));
-                let mut probes = JoinSet::new();
-                probes.spawn(probe::probe(Arc::clone(shared), Arc::clone(&node)));
-                Named { admin: None, node, _probes: probes }
+                let node = Arc::new(Node::in_region(&shared.config, address, region, shared.simulation.clone()));
+                let probes = rt::spawn(probe::probe(Arc::clone(shared), Arc::clone(&node)));
+                Named { admin: None, node, probes }
             });
             named.admin = admin.parse().ok();
         }

@@ -47,7 +47,10 @@ use crate::certificate_watch;
 use crate::config::{Address, RouterConfig};
 use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
+use crate::simulation::Environment;
 use ejection::RegionPath;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use leaders::Leaders;
 use meridian_base::{NodeId, boxed};
@@ -67,6 +70,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use edge::simulated::SimulatedRouter;
+
 /// Where the traffic goes, as requests in flight see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Course {
@@ -84,6 +89,8 @@ struct Course {
 #[derive(ThreadSafe)]
 struct Shared {
     config: RouterConfig,
+    /// Replaces the connections to the nodes and the state file.
+    simulation: Option<Arc<dyn Environment>>,
     /// Those of the configuration, then those that the cluster named.
     nodes: RwLock<Vec<Arc<Node>>>,
     /// The admin addresses of the nodes that the cluster named, each with its region.
@@ -115,6 +122,10 @@ struct Shared {
 
 impl Shared {
     fn new(config: RouterConfig) -> Self {
+        Self::within(config, None)
+    }
+
+    fn within(config: RouterConfig, simulation: Option<Arc<dyn Environment>>) -> Self {
         let names = config.regions.iter().map(|r| r.name.clone());
         let policy = Policy {
             leave_after: config.leave_after,
@@ -122,7 +133,11 @@ impl Shared {
             follow_routers: config.follow_routers,
         };
         let mut choice = RegionSelector::new(names.clone(), policy);
-        let mut state = config.state_file.as_deref().map(state_file::read).unwrap_or_default();
+        let state = match &simulation {
+            Some(simulation) => simulation.load().as_deref().and_then(state_file::parse),
+            None => config.state_file.as_deref().map(state_file::read),
+        };
+        let mut state = state.unwrap_or_default();
         choice.restore(state.abandoned, state.notices);
         if let Some(waiting) = state.waiting.filter(|_| handover::reads_records(&config)) {
             choice.resume(waiting);
@@ -134,7 +149,9 @@ impl Shared {
         }
         let (region, tokens) = (choice.current(), handover::header(&config, &choice));
         let nodes = config.regions.iter().enumerate().flat_map(|(at, region)| {
-            let node = |address: &Address| Arc::new(Node::in_region(&config, address.clone(), at));
+            let node = |address: &Address| {
+                Arc::new(Node::in_region(&config, address.clone(), at, simulation.clone()))
+            };
             region.endpoints.iter().map(node).collect::<Vec<_>>()
         });
         let shared = Shared {
@@ -156,10 +173,31 @@ impl Shared {
             turn: AtomicUsize::new(0),
             begin: Instant::now(),
             config,
+            simulation,
         };
         // That it cannot be written is to be known before it is needed.
         shared.remember();
         shared
+    }
+
+    /// The tasks that follow the cluster and steer the traffic.
+    fn tasks(self: &Arc<Self>) -> Vec<BoxFuture<'static, ()>> {
+        let mut tasks = Vec::new();
+        for node in self.nodes().iter() {
+            tasks.push(probe::probe(self.clone(), node.clone()).boxed());
+        }
+        for region in 0..self.config.regions.len() {
+            tasks.push(tables::poll(self.clone(), region).boxed());
+            tasks.push(handover::poll_while_held(self.clone(), region).boxed());
+        }
+        tasks.extend([
+            handover::request(self.clone()).boxed(),
+            probe::decide(self.clone()).boxed(),
+            publisher::publish(self.clone()).boxed(),
+            slow_nodes::eject(self.clone()).boxed(),
+            probe::learn(self.clone()).boxed(),
+        ]);
+        tasks
     }
 
     fn choice(&self) -> MutexGuard<'_, RegionSelector> {
@@ -263,6 +301,7 @@ impl Shared {
             tracing::info!(from, to, reason = ?step.reason, "moving traffic to another region");
         }
         metrics::counter!("meridian_router_moves_total").increment(1);
+        self.simulation.iter().for_each(|it| it.moved(step));
         self.course.send_replace(Course { region: step.to, gone, held_for, tokens });
         self.announce();
     }
@@ -276,6 +315,16 @@ impl Shared {
         });
     }
 
+    /// Makes a region eligible for traffic again. False for an unknown name.
+    fn readmit(&self, region: &str) -> bool {
+        let is_known = self.choice().readmit(region);
+        if is_known {
+            tracing::info!(region, "region is eligible for traffic again");
+            self.announce();
+        }
+        is_known
+    }
+
     /// Publishes and saves a change of the abandoned regions or the notices.
     fn announce(&self) {
         self.notices_changed.notify_one();
@@ -284,8 +333,17 @@ impl Shared {
 
     /// Writes the state file, if there is one.
     fn remember(&self) {
+        if let Some(simulation) = &self.simulation {
+            return simulation.save(state_file::text(&self.state()));
+        }
         let Some(file) = &self.config.state_file else { return };
         let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(error) = state_file::write(file, &self.state()) {
+            tracing::warn!(file = %file.display(), %error, "cannot persist the abandoned regions");
+        }
+    }
+
+    fn state(&self) -> state_file::State {
         let (abandoned, notices, waiting) = {
             let choice = self.choice();
             (choice.abandoned(), choice.notices(), choice.waiting())
@@ -293,10 +351,7 @@ impl Shared {
         let regions = 0..self.config.regions.len();
         let tables =
             regions.map(|at| (self.name(at).to_owned(), self.tables().names(at))).collect();
-        let state = state_file::State { abandoned, notices, waiting, tables };
-        if let Err(error) = state_file::write(file, &state) {
-            tracing::warn!(file = %file.display(), %error, "cannot persist the abandoned regions");
-        }
+        state_file::State { abandoned, notices, waiting, tables }
     }
 }
 
@@ -382,19 +437,10 @@ impl Router {
         if let Some(tls) = tls.tls {
             tasks.spawn(certificate_watch::follow(tls));
         }
-        for node in shared.nodes().iter() {
-            tasks.spawn(probe::probe(shared.clone(), node.clone()));
+        for task in shared.tasks() {
+            tasks.spawn(task);
         }
-        for region in 0..shared.config.regions.len() {
-            tasks.spawn(tables::poll(shared.clone(), region));
-            tasks.spawn(handover::poll_while_held(shared.clone(), region));
-        }
-        tasks.spawn(handover::request(shared.clone()));
-        tasks.spawn(probe::decide(shared.clone()));
-        tasks.spawn(publisher::publish(shared.clone()));
-        tasks.spawn(slow_nodes::eject(shared.clone()));
         tasks.spawn(standby::keep_warm(shared.clone()));
-        tasks.spawn(probe::learn(shared.clone()));
         Ok(Router { shared, clients, local_regional, admin, is_followed: false, _tasks: tasks })
     }
 

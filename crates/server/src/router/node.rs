@@ -5,6 +5,7 @@
 use super::ejection::NodePath;
 use super::liveness::Liveness;
 use crate::config::{Address, RouterConfig};
+use crate::simulation::Environment;
 use crate::write_expiry::{EXPIRES, ProbedClock};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -47,6 +48,8 @@ pub(super) struct Node {
     endpoint: Endpoint,
     /// Has a connection of its own, for which probes never wait behind requests.
     probed: Endpoint,
+    /// Replaces both endpoints.
+    simulation: Option<Arc<dyn Environment>>,
     encryption: Option<Encryption>,
     /// Why it could not be spoken to over TLS, as it was logged last.
     problem: Mutex<Option<String>>,
@@ -56,7 +59,12 @@ pub(super) struct Node {
 
 impl Node {
     /// A node of a region, by its place in the configuration: all but the first are as far away as that says.
-    pub(super) fn in_region(config: &RouterConfig, address: Address, region: usize) -> Self {
+    pub(super) fn in_region(
+        config: &RouterConfig,
+        address: Address,
+        region: usize,
+        simulation: Option<Arc<dyn Environment>>,
+    ) -> Self {
         let one_way = if region == 0 { Duration::ZERO } else { config.latency / 2 };
         let encryption = config.tls.for_nodes();
         let probed = Endpoint::new(address.as_str());
@@ -79,6 +87,7 @@ impl Node {
             round_trip: Mutex::default(),
             endpoint,
             probed,
+            simulation,
             encryption,
             problem: Mutex::default(),
             fell: Notify::new(),
@@ -196,7 +205,7 @@ impl Node {
         expires: Option<Duration>,
         is_out: &AtomicBool,
     ) -> Result<Response<Bytes>, NoAnswer> {
-        let mut request = Request::new(Full::new(body));
+        let mut request = Request::new(body);
         request.method_mut().clone_from(&head.method);
         request.uri_mut().clone_from(&head.uri);
         request.headers_mut().clone_from(&head.headers);
@@ -205,7 +214,11 @@ impl Node {
             Some((clock, at)) => request.headers_mut().insert(EXPIRES.clone(), clock.expiry(at)),
             None => request.headers_mut().remove(&EXPIRES),
         };
-        self.endpoint.call_over(Arc::clone(self).connect(), request, is_out).await
+        if let Some(simulation) = &self.simulation {
+            let result = simulation.send(self.address.as_str(), request, is_out).await;
+            return result.map_err(|error| no_answer(error, is_out));
+        }
+        self.endpoint.call_over(Arc::clone(self).connect(), request.map(Full::new), is_out).await
     }
 
     /// Asks for a page, by the path that requests take.
@@ -214,6 +227,11 @@ impl Node {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, NoAnswer> {
         let is_out = AtomicBool::new(false);
+        if let Some(simulation) = &self.simulation {
+            let request = request.map(|_| Bytes::new());
+            let result = simulation.send(self.address.as_str(), request, &is_out).await;
+            return result.map_err(|error| no_answer(error, &is_out));
+        }
         self.probed.call_over(Arc::clone(self).connect(), request, &is_out).await
     }
 
@@ -266,6 +284,10 @@ impl Node {
         }
         *known = problem;
     }
+}
+
+fn no_answer(error: io::Error, is_out: &AtomicBool) -> NoAnswer {
+    if is_out.load(Ordering::Relaxed) { NoAnswer::Unknown(error) } else { NoAnswer::NotSent(error) }
 }
 
 /// Somebody answers, and the two sides do not agree on TLS.

@@ -3,12 +3,14 @@
 use super::Shared;
 use super::node_admin::NodeAdmin;
 use crate::config::Address;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use meridian_admin::notice::{NOTICES_PATH, Notices};
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 const POST_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a post, beyond the delay.
@@ -18,14 +20,8 @@ pub(super) async fn publish(shared: Arc<Shared>) {
     let config = &shared.config;
     let mut clients: BTreeMap<String, Arc<NodeAdmin>> = BTreeMap::new();
     // Concurrent, so that an unreachable node delays neither the others nor the next notice.
-    let mut posts: JoinSet<Option<String>> = JoinSet::new();
+    let mut posts = FuturesUnordered::new();
     loop {
-        while let Some(ended) = posts.try_join_next() {
-            // The next attempt uses the certificates that are current then.
-            if let Ok(Some(failed)) = ended {
-                clients.remove(&failed);
-            }
-        }
         let notices = shared.choice().notices();
         let abandoned = shared.choice().abandoned().into_iter();
         let abandoned: BTreeMap<_, _> =
@@ -36,14 +32,26 @@ pub(super) async fn publish(shared: Arc<Shared>) {
         clients.retain(|known, _| addresses.iter().any(|address| address.as_str() == known));
         let body = json!(Notices { notices, abandoned });
         for address in addresses {
-            let new = || Arc::new(NodeAdmin::new(config, &address, POST_TIMEOUT + config.latency));
+            let new = || Arc::new(NodeAdmin::new(&shared, &address, POST_TIMEOUT + config.latency));
             let client = Arc::clone(clients.entry(address.to_string()).or_insert_with(new));
             let body = body.clone();
             // The probes report a node that is down, and one of an earlier release has no such route.
-            posts.spawn(async move {
+            posts.push(async move {
                 client.post(NOTICES_PATH, &body).await.err().map(|_| address.to_string())
             });
         }
-        let _ = tokio::time::timeout(POST_INTERVAL, shared.notices_changed.notified()).await;
+        let mut due = pin!(tokio::time::timeout(POST_INTERVAL, shared.notices_changed.notified()));
+        loop {
+            tokio::select! {
+                biased;
+                Some(failed) = posts.next() => {
+                    // The next attempt uses the certificates that are current then.
+                    if let Some(address) = failed {
+                        clients.remove(&address);
+                    }
+                }
+                _ = &mut due => break,
+            }
+        }
     }
 }

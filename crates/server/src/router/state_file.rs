@@ -36,7 +36,7 @@ pub(super) fn read(file: &Path) -> State {
     parsed.unwrap_or_default()
 }
 
-fn parse(text: &str) -> Option<State> {
+pub(super) fn parse(text: &str) -> Option<State> {
     let value: Value = serde_json::from_str(text).ok()?;
     let abandoned = serde_json::from_value(value.get("abandoned")?.clone()).ok()?;
     let notices = serde_json::from_value(value["notices"].clone()).unwrap_or_default();
@@ -45,16 +45,17 @@ fn parse(text: &str) -> Option<State> {
     Some(State { abandoned, notices, waiting, tables })
 }
 
+pub(super) fn text(State { abandoned, notices, waiting, tables }: &State) -> String {
+    json!({ "abandoned": abandoned, "notices": notices, "waiting": waiting, "tables": tables })
+        .to_string()
+}
+
 /// Replaces the file at once; makes its folder where there is none.
 pub(super) fn write(file: &Path, state: &State) -> io::Result<()> {
-    let State { abandoned, notices, waiting, tables } = state;
-    let text =
-        json!({ "abandoned": abandoned, "notices": notices, "waiting": waiting, "tables": tables })
-            .to_string();
     if let Some(folder) = file.parent() {
         std::fs::create_dir_all(folder)?;
     }
-    crate::process::replace_file(file, text.as_bytes())
+    crate::process::replace_file(file, text(state).as_bytes())
 }
 
 #[cfg(test)]

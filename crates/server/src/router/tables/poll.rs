@@ -42,15 +42,14 @@ pub(in crate::router) async fn poll(shared: Arc<Shared>, region: usize) {
         }
         if shared.tables().take_changed() {
             let shared = Arc::clone(&shared);
-            // Fails only when the process is ending.
-            let _ = tokio::task::spawn_blocking(move || shared.remember()).await;
+            meridian_runtime::blocking(move || shared.remember()).await;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 fn client(shared: &Shared, address: &Address) -> NodeAdmin {
-    NodeAdmin::new(&shared.config, address, CALL_TIMEOUT + shared.config.latency)
+    NodeAdmin::new(shared, address, CALL_TIMEOUT + shared.config.latency)
 }
 
 /// The node gave no usable response. The probes report that, so it is not logged here.
