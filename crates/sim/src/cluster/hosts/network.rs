@@ -72,6 +72,10 @@ impl Network {
         Endpoint { network: Arc::clone(self), node, own, accepted: accepted.into() }
     }
 
+    pub fn has_power(&self, node: NodeId) -> bool {
+        self.topology().hosts.get(&node).is_some_and(|host| host.has_power.load(Relaxed))
+    }
+
     /// Makes a host silent until its next process listens.
     pub fn power_off(&self, node: NodeId) {
         if let Some(host) = self.topology().hosts.get(&node) {

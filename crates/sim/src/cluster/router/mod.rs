@@ -1,107 +1,154 @@
-//! A group of routers that choose their regions with the production `RegionSelector`, and exchange notices through
-//! the nodes. A router's probes and requests reach a running node at once, unless its link to that region is cut.
+//! A group of production routers, each a simulated process. Only their connections are simulated.
 //!
-//! `process` is one router, and `properties` checks its decisions.
+//! `process` starts one router, `network` carries its requests to the `ports` of the nodes, and `properties` checks its
+//! decisions. `responses` decodes what clients get.
 
+mod network;
+mod ports;
 mod process;
 mod properties;
+mod responses;
 
+pub use network::{Disturbance, Effect};
+pub use ports::{addresses_of, announce_shutdown};
 pub use properties::PROPERTY;
 
-use crate::cluster::hosts::host::Host;
-use crate::cluster::plan::REGIONS;
-use crate::cluster::record::journal::Journal;
-use meridian_api::fencing::Tokens;
-use process::Router;
-use std::sync::{Arc, Mutex, MutexGuard};
+use crate::cluster::plan::{Plan, REGIONS};
+use crate::cluster::world::World;
+use meridian_runtime as rt;
+use meridian_server::router::region_selector::RegionSelector;
+use meridian_server::simulation::Request;
+use meridian_wire::{ApiError, Operation};
+use ports::Ports;
+use process::Machine;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of routers. They all have the same region order.
 pub const ROUTERS: usize = 2;
 
-pub struct Routers([Mutex<Router>; ROUTERS]);
+/// Interval between the replays of stale notices.
+const REPLAY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Routers {
+    machines: [Machine; ROUTERS],
+    ports: Ports,
+}
+
+/// A router's response to a client.
+pub struct Routed {
+    pub result: Result<Value, ApiError>,
+    /// The region whose node responded.
+    pub region: Option<usize>,
+}
+
+/// What happens to a request once the router has chosen its first node.
+#[derive(Clone, Copy, Default)]
+pub struct Mishaps {
+    pub delay: Option<Duration>,
+    pub kill_after: Option<Duration>,
+}
 
 impl Routers {
-    pub fn new(regions: usize) -> Routers {
-        Routers(std::array::from_fn(|number| Mutex::new(Router::new(number, regions))))
+    pub fn new(plan: &Plan) -> Routers {
+        let machines = std::array::from_fn(|number| Machine::new(number, plan));
+        Routers { machines, ports: Ports::default() }
     }
 
-    fn get(&self, number: usize) -> MutexGuard<'_, Router> {
-        self.0[number].lock().expect("no holder panics")
+    /// Starts the routers of a world whose hosts exist.
+    pub fn start(world: &Arc<World>) {
+        world.routers.machines.iter().for_each(|machine| machine.start(world));
+        let world = Arc::clone(world);
+        rt::spawn(async move {
+            loop {
+                rt::sleep(REPLAY_INTERVAL).await;
+                world.routers.machines.iter().for_each(|it| it.replay_notices(&world.journal));
+            }
+        });
     }
 
-    fn all(&self) -> impl Iterator<Item = MutexGuard<'_, Router>> {
-        (0..ROUTERS).map(|number| self.get(number))
+    /// Sends a request to a router. There is no response if its process ends first.
+    pub async fn send(
+        &self,
+        router: usize,
+        (operation, body): (Operation, &Value),
+        mishaps: Mishaps,
+    ) -> Option<Routed> {
+        let mut request = Request::new(body.to_string().into());
+        self.ports.plan_mishaps(&mut request, mishaps);
+        let response = self.machines[router].respond(operation, request).await.ok()?;
+        Some(responses::decode(&response))
     }
 
-    /// Lets each router probe the hosts, learn from them, and move its traffic if it must.
-    pub fn probe(&self, hosts: &[Arc<Host>], journal: &Journal) {
-        self.all().for_each(|mut router| router.probe(hosts, journal));
+    fn inspect<T>(&self, router: usize, read: impl FnOnce(&RegionSelector) -> T) -> T {
+        self.machines[router].router().inspect(|selector, _| read(selector))
     }
 
-    /// The hosts to which a router may forward a request, and the request's fencing tokens.
-    pub fn targets(&self, router: usize) -> (Vec<Arc<Host>>, Tokens) {
-        let router = self.get(router);
-        (router.targets(), router.selector.tokens())
-    }
-
-    /// A fence has refused a request of a router.
-    pub fn fenced(&self, router: usize, journal: &Journal) {
-        self.get(router).fenced(journal);
+    fn any(&self, holds: impl Fn(&RegionSelector) -> bool) -> bool {
+        (0..ROUTERS).any(|router| self.inspect(router, &holds))
     }
 
     /// The region that all routers use, if they also agree on the regions that they have abandoned.
     pub fn common_region(&self) -> Option<usize> {
-        let view = |router: MutexGuard<'_, Router>| {
-            let abandoned = router.selector.abandoned().into_iter().map(|it| it.region);
-            let is_settled = router.is_settled();
-            is_settled.then(|| (router.selector.current(), abandoned.collect::<Vec<_>>()))
+        let view = |selector: &RegionSelector| {
+            let abandoned = selector.abandoned().into_iter().map(|it| it.region);
+            (selector.current(), abandoned.collect::<Vec<_>>())
         };
-        let views: Vec<_> = self.all().map(view).collect::<Option<_>>()?;
-        views.iter().all(|view| *view == views[0]).then(|| views[0].0)
+        let views: Vec<_> = (0..ROUTERS).map(|router| self.inspect(router, view)).collect();
+        let are_settled = self.machines.iter().all(Machine::is_settled);
+        (are_settled && views.iter().all(|view| *view == views[0])).then(|| views[0].0)
     }
 
     /// The region that takes a router's traffic.
     pub fn current(&self, router: usize) -> usize {
-        self.get(router).selector.current()
+        self.inspect(router, RegionSelector::current)
     }
 
-    pub fn cut(&self, router: usize, region: usize) {
-        self.get(router).cuts[region] += 1;
+    /// Disturbs the links of a router for a while.
+    pub async fn disturb(&self, router: usize, disturbance: Disturbance, duration: Duration) {
+        let machine = &self.machines[router];
+        machine.state().disturbances.push(disturbance);
+        rt::sleep(duration).await;
+        let disturbances = &mut machine.state().disturbances;
+        let at = disturbances.iter().position(|it| *it == disturbance);
+        disturbances.remove(at.expect("only its own fault ends a disturbance"));
     }
 
-    pub fn repair(&self, router: usize, region: usize) {
-        self.get(router).cuts[region] -= 1;
+    pub async fn pause(&self, router: usize, duration: Duration) {
+        self.machines[router].pause(duration).await;
     }
 
-    pub fn pause(&self, router: usize) {
-        self.get(router).pauses += 1;
+    /// Kills a router and starts another process, with or without its state file.
+    pub fn restart(&self, world: &Arc<World>, router: usize, keeps_state: bool) {
+        if !keeps_state {
+            self.machines[router].lose_state(&world.journal);
+        }
+        self.machines[router].start(world);
     }
 
-    pub fn resume(&self, router: usize) {
-        self.get(router).pauses -= 1;
+    /// Whether a node of the home region has listed a table to a router since that last lost its state.
+    pub fn was_told_of(&self, router: usize, table: &str) -> bool {
+        self.machines[router].state().listed.contains(table)
     }
 
-    pub fn restart(&self, router: usize, journal: &Journal) {
-        self.get(router).restart(journal);
-    }
-
-    /// Whether some router waits for the operator to return a rebuilt region.
+    /// Whether some router waits for the end of a region's rebuild.
     pub fn await_rebuild(&self) -> bool {
-        self.all().any(|router| router.selector.abandoned().iter().any(|it| it.rebuilt))
+        self.any(|selector| selector.abandoned().iter().any(|it| it.rebuilt))
     }
 
     /// Whether every router can forward requests.
     pub fn are_serving(&self) -> bool {
-        self.all().all(|router| !router.targets().is_empty())
+        self.machines.iter().all(Machine::is_serving)
     }
 
     /// Whether some router sends a region no traffic until its failback.
     pub fn has_abandoned(&self, region: usize) -> bool {
-        self.all().any(|it| it.selector.abandoned().iter().any(|it| it.region == REGIONS[region]))
+        self.any(|selector| selector.abandoned().iter().any(|it| it.region == REGIONS[region]))
     }
 
     /// Lets the traffic return to a region, as `meridian admin` does after a failback or rebuild.
     pub fn readmit(&self, region: usize) {
-        self.all().for_each(|mut router| _ = router.selector.readmit(REGIONS[region]));
+        self.machines.iter().for_each(|machine| machine.readmit(region));
     }
 }

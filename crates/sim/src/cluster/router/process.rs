@@ -1,194 +1,226 @@
-//! One router: what `server::router::probe` and `server::router::publisher` do over sockets, done by direct calls.
+//! The machine of one router: its settings, its state file and its current process.
 
+use super::network::{Connections, Disturbance};
+use super::ports::addresses_of;
 use super::properties::Checks;
-use crate::cluster::hosts::host::Host;
-use crate::cluster::plan::REGIONS;
+use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
-use meridian_admin::backend::{AdminBackend, AdminCall};
-use meridian_control::feature_level::Feature;
+use crate::cluster::world::World;
+use crate::environment::lifeline::process_of;
+use crate::random::Dice;
 use meridian_runtime as rt;
-use meridian_server::router::region_selector::{Policy, Reason, RegionSelector, Status};
-use std::sync::Arc;
+use meridian_runtime::Process;
+use meridian_server::config::{Address, LogFormat, RouterConfig, RouterRegion};
+use meridian_server::router::region_selector::{Move, Reason, RegionSelector, Status};
+use meridian_server::simulation::{Request, Response, SimulatedRouter};
+use meridian_wire::Operation;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
-/// The settings of a new topology.
-const POLICY: Policy =
-    Policy { leave_after: Duration::from_secs(1), leave_degraded: true, follow_routers: true };
+/// The log shows the first router as the node with this id.
+const FIRST_ID: u64 = 900;
+/// How long a router may take to read the records after it has started or resumed.
+const CATCH_UP_TIME: Duration = Duration::from_millis(500);
 
-/// Interval between requests for a handover.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
-/// The same during a rejoin, in which a router does not back off.
-const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
-
-pub(super) struct Router {
+pub(super) struct Machine {
     number: usize,
-    pub(super) selector: RegionSelector,
-    /// The time of the run at which this process started. The selector's times count from it.
-    started: Duration,
-    /// The selector's time at the last probe.
-    now: Duration,
-    /// The hosts that passed their last probe.
-    healthy: Vec<Arc<Host>>,
-    /// For each region, the number of faults that cut this router's link to it.
-    pub(super) cuts: Vec<u32>,
-    /// The number of faults that pause it. It then forwards requests by what it knew before, as a process does in the
-    /// moment after it resumes.
-    pub(super) pauses: u32,
-    was_paused: bool,
-    /// The selector's time at its latest request for a handover.
-    requested: Option<Duration>,
+    pub(super) region: usize,
+    /// Whether it runs beside the first node of its region, so that the faults of that node's links affect it too.
+    pub(super) shares_links: bool,
+    probe_interval: Duration,
+    detects_crashes: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    router: Option<Arc<SimulatedRouter>>,
+    process: Process,
+    starts: u64,
+    pub(super) file: Option<String>,
+    /// The tables of the home region that have been listed to it since it last lost `file`.
+    pub(super) listed: BTreeSet<String>,
+    pub(super) disturbances: Vec<Disturbance>,
+    /// The number of faults that pause the process.
+    pauses: u32,
+    running_since: Option<rt::Instant>,
+    declined_returns: u64,
     checks: Checks,
 }
 
-impl Router {
-    pub(super) fn new(number: usize, regions: usize) -> Router {
-        Router {
+impl Machine {
+    pub(super) fn new(number: usize, plan: &Plan) -> Machine {
+        let mut dice = Dice::of(plan.seed, "router").fork(number as u64);
+        Machine {
             number,
-            selector: RegionSelector::new(
-                REGIONS.into_iter().take(regions).map(str::to_owned),
-                POLICY,
-            ),
-            started: Duration::ZERO,
-            now: Duration::ZERO,
-            healthy: Vec::new(),
-            cuts: vec![0; regions],
-            pauses: 0,
-            was_paused: false,
-            requested: None,
-            checks: Checks::default(),
+            region: dice.place(plan.regions().len()),
+            shares_links: dice.chance(300),
+            // The default interval is rare, because probes are most of a router's cost.
+            probe_interval: Duration::from_millis(if dice.chance(100) { 100 } else { 300 }),
+            detects_crashes: dice.chance(500),
+            state: Mutex::default(),
         }
     }
 
-    /// Replaces the process by one that has only its state file.
-    pub(super) fn restart(&mut self, journal: &Journal) {
-        let started = Duration::from_millis(journal.elapsed_ms());
-        let mut new = Router {
-            started,
-            cuts: self.cuts.clone(),
-            pauses: self.pauses,
-            ..Router::new(self.number, self.cuts.len())
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    pub(super) fn router(&self) -> Arc<SimulatedRouter> {
+        self.state().router.clone().expect("the routers start with the world")
+    }
+
+    /// The settings of a new topology, with the nodes that are in service now.
+    fn config(&self, world: &World) -> RouterConfig {
+        let address = |text: String| text.parse::<Address>().expect("it has a host and a port");
+        let region = |at: usize| {
+            let nodes = world.hosts_of(at).into_iter().map(|host| addresses_of(host.id));
+            let (endpoints, admin_endpoints) =
+                nodes.map(|it| (address(it.client), address(it.admin))).unzip();
+            RouterRegion { name: REGIONS[at].to_owned(), endpoints, admin_endpoints }
         };
-        new.selector.restore(self.selector.abandoned(), self.selector.notices());
-        self.selector.waiting().into_iter().for_each(|waiting| new.selector.resume(waiting));
-        new.checks = std::mem::take(&mut self.checks).after_restart();
-        *self = new;
-    }
-
-    pub(super) fn probe(&mut self, hosts: &[Arc<Host>], journal: &Journal) {
-        if self.pauses > 0 {
-            self.was_paused = true;
-            return;
-        }
-        let now = Duration::from_millis(journal.elapsed_ms()) - self.started;
-        if std::mem::take(&mut self.was_paused) {
-            self.selector.discount_stall(now - self.now, now);
-        }
-        self.now = now;
-        let is_linked = |host: &&Arc<Host>| self.cuts[host.site.region] == 0;
-        self.healthy = hosts.iter().filter(is_linked).filter(|it| it.is_ready()).cloned().collect();
-        let nodes = self.healthy.iter().filter_map(|host| Some((host.site.region, host.node()?)));
-        let nodes: Vec<_> = nodes.collect();
-        let mut degraded = [false; REGIONS.len()];
-        for (region, node) in &nodes {
-            let health = node.performance.probe();
-            degraded[*region] = health.degraded_ms.is_some();
-            self.selector.answered(*region, now);
-            self.selector.reported(*region, now, health);
-        }
-        let states = nodes.iter().map(|(_, node)| node.control.global_state());
-        let newest = states.max_by_key(|state| state.revision());
-        let has_handovers =
-            newest.as_ref().is_some_and(|it| it.feature_level().allows(Feature::Handovers));
-        for (name, region) in newest.iter().flat_map(|state| state.regions()) {
-            self.selector.recorded(name, region.into());
-            if has_handovers {
-                self.selector.handover_recorded(name, region.handover.clone());
-            }
-        }
-        for notice in nodes.iter().flat_map(|(_, node)| node.notices.list()) {
-            self.checks.pass_notice(&mut self.selector, notice);
-        }
-        self.checks.replay_notices(&self.selector, now, journal);
-        // A failback and the next move can fall into the same step.
-        self.checks.review(&self.selector);
-        let declined = self.selector.declined_returns();
-        if let Some(step) = self.selector.decide(now) {
-            let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
-            let target = left.and_then(|region| region.handover.evacuated_to.as_deref());
-            let is_evacuation =
-                matches!(step.reason, Reason::Recorded(Status::Evacuated | Status::Recovering))
-                    && target == Some(REGIONS[step.to]);
-            if step.reason != Reason::Preference && !is_evacuation {
-                journal.count(Event::RouterFailedOver);
-            }
-            let (number, to, reason) = (self.number, REGIONS[step.to], step.reason);
-            journal.event(Event::RouterMoved, format_args!("router {number} to {to}, {reason:?}"));
-            if reason == Reason::Notice {
-                journal.count(Event::RouterFollowed);
-            }
-            self.checks.moved(step, degraded[step.to], journal);
-        }
-        if self.selector.declined_returns() > declined {
-            journal.event(
-                Event::RouterFailedOver,
-                format_args!("router {} does not return", self.number),
-            );
-        }
-        self.request_handover(journal);
-        self.checks.review(&self.selector);
-        for (_, node) in &nodes {
-            let abandoned = self.selector.abandoned().into_iter();
-            node.notices.add_abandoned(
-                abandoned.filter_map(|it| Some((it.region, it.restored_ms?))).collect(),
-            );
-            node.notices.add(self.selector.notices()).expect("one group has few notices");
+        let unbound = SocketAddr::from(([127, 0, 0, 1], 0));
+        RouterConfig {
+            listen: unbound,
+            listen_regional: None,
+            listen_admin: unbound,
+            regions: world.plan.regions().map(region).collect(),
+            probe_interval: self.probe_interval,
+            leave_after: Duration::from_secs(1),
+            leave_refused_after: self.detects_crashes.then_some(RouterConfig::LEAVE_REFUSED_AFTER),
+            leave_degraded: true,
+            follow_routers: true,
+            request_timeout: Duration::from_secs(5),
+            latency: Duration::ZERO,
+            state_file: None,
+            cluster_secret_file: None,
+            cluster_secret: None,
+            traces: None,
+            log_format: LogFormat::Text,
+            log_level: String::new(),
+            tls: Default::default(),
         }
     }
 
-    fn request_handover(&mut self, journal: &Journal) {
-        let interval =
-            if self.selector.is_rejoining() { REJOIN_INTERVAL } else { REQUEST_INTERVAL };
-        let is_due = self.requested.is_none_or(|at| self.now >= at + interval);
-        let wanted = self.selector.wanted_handover(self.now).filter(|_| is_due);
-        let Some((region, token)) = wanted else { return };
-        self.requested = Some(self.now);
-        let call = AdminCall::RegionHandover { region: REGIONS[region].to_owned(), token };
-        let turn = usize::try_from(self.now.as_secs()).expect("a run is short");
-        if let Some(host) = self.healthy.get(turn % self.healthy.len().max(1)) {
-            journal.event(
-                Event::HandoverRequested,
-                format_args!("router {} to {}", self.number, REGIONS[region]),
-            );
-            // The router learns the outcome from the records.
-            host.call(|node| async move { node.call(call).await }).map(rt::spawn);
+    /// Replaces the process by one that has only the state file.
+    pub(super) fn start(&self, world: &Arc<World>) {
+        if self.state().router.is_some() {
+            self.review(&world.journal);
+            rt::kill(self.state().process);
+        }
+        let process = process_of(FIRST_ID + self.number as u64, self.state().starts);
+        let connections = Arc::new(Connections::new(world, self.number));
+        let router = SimulatedRouter::start(self.config(world), connections, process);
+        let mut state = self.state();
+        (state.router, state.process) = (Some(Arc::new(router)), process);
+        (state.pauses, state.running_since, state.declined_returns) = (0, Some(rt::now()), 0);
+        state.starts += 1;
+        state.checks.restarted();
+    }
+
+    /// The next process starts in the first region. If the traffic is elsewhere, that is a move without a handover.
+    pub(super) fn lose_state(&self, journal: &Journal) {
+        if self.router().inspect(|selector, _| selector.current()) != 0 {
+            let number = self.number;
+            journal
+                .event(Event::RouterFailedOver, format_args!("router {number} forgets its region"));
+        }
+        let mut state = self.state();
+        (state.file, state.listed, state.checks) = Default::default();
+    }
+
+    pub(super) async fn pause(&self, duration: Duration) {
+        let process = self.state().process;
+        self.state().pauses += 1;
+        rt::pause(process);
+        rt::sleep(duration).await;
+        let mut state = self.state();
+        if state.process == process {
+            state.pauses -= 1;
+            state.running_since = Some(rt::now());
+            if state.pauses == 0 {
+                rt::resume(process);
+            }
         }
     }
 
-    /// A fence has refused a request.
-    pub(super) fn fenced(&mut self, journal: &Journal) {
-        if self.selector.fenced(self.now) {
-            journal.event(
-                Event::RouterFailedOver,
-                format_args!("router {} overrides a fence", self.number),
-            );
+    /// The router continues a request whose client has given up.
+    pub(super) fn respond(
+        &self,
+        operation: Operation,
+        request: Request,
+    ) -> oneshot::Receiver<Response> {
+        let (router, process) = (self.router(), self.state().process);
+        let (respond, response) = oneshot::channel();
+        rt::spawn_in(
+            process,
+            async move { _ = respond.send(router.respond(operation, request).await) },
+        );
+        response
+    }
+
+    pub(super) fn readmit(&self, region: usize) {
+        let router = self.router();
+        router.readmit(REGIONS[region]);
+        router.inspect(|selector, _| self.state().checks.review(selector));
+    }
+
+    /// Looks at the decisions that the router does not report. It precedes each of the router's requests.
+    pub(super) fn review(&self, journal: &Journal) {
+        let has_declined = self.router().inspect(|selector, _| {
+            let (mut state, declined) = (self.state(), selector.declined_returns());
+            state.checks.review(selector);
+            std::mem::replace(&mut state.declined_returns, declined) < declined
+        });
+        if has_declined {
+            let number = self.number;
+            journal.event(Event::RouterFailedOver, format_args!("router {number} does not return"));
         }
+    }
+
+    pub(super) fn replay_notices(&self, journal: &Journal) {
+        self.router()
+            .inspect(|selector, now| self.state().checks.replay_notices(selector, now, journal));
+    }
+
+    pub(super) fn moved(&self, world: &World, step: Move) {
+        let (journal, newest) = (&world.journal, world.global());
+        let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
+        let target = left.and_then(|region| region.handover.evacuated_to.as_deref());
+        let is_evacuation =
+            matches!(step.reason, Reason::Recorded(Status::Evacuated | Status::Recovering))
+                && target == Some(REGIONS[step.to]);
+        if step.reason != Reason::Preference && !is_evacuation {
+            journal.count(Event::RouterFailedOver);
+        }
+        let (number, to, reason) = (self.number, REGIONS[step.to], step.reason);
+        journal.event(Event::RouterMoved, format_args!("router {number} to {to}, {reason:?}"));
+        if reason == Reason::Notice {
+            journal.count(Event::RouterFollowed);
+        }
+        self.router()
+            .inspect(|selector, now| self.state().checks.moved(step, selector, now, journal));
     }
 
     /// Whether it serves requests by current records, with a token for every region that it may return to.
     pub(super) fn is_settled(&self) -> bool {
-        let current = self.selector.current();
-        let tokens = self.selector.tokens().to_string();
-        self.pauses == 0
-            && !self.was_paused
-            && !self.targets().is_empty()
-            && REGIONS[..current].iter().all(|region| tokens.contains(region))
+        let has_tokens = |selector: &RegionSelector, _: Duration| {
+            let tokens = selector.tokens().to_string();
+            REGIONS[..selector.current()].iter().all(|region| tokens.contains(region))
+        };
+        let has_caught_up = {
+            let state = self.state();
+            state.pauses == 0 && state.running_since.is_some_and(|at| at.elapsed() >= CATCH_UP_TIME)
+        };
+        has_caught_up && self.is_serving() && self.router().inspect(has_tokens)
     }
 
-    /// None during a hold, so that the client's request has no effect.
-    pub(super) fn targets(&self) -> Vec<Arc<Host>> {
-        let region = self.selector.current();
-        let is_open = self.cuts[region] == 0 && self.selector.held_for(self.now).is_none();
-        self.healthy.iter().filter(|host| is_open && host.site.region == region).cloned().collect()
+    pub(super) fn is_serving(&self) -> bool {
+        let router = self.router();
+        router.is_ready() && router.inspect(|selector, now| selector.held_for(now).is_none())
     }
 }

@@ -4,7 +4,7 @@
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::journal::Journal;
 use meridian_admin::notice::Notice;
-use meridian_server::router::region_selector::{Move, Reason, RegionSelector};
+use meridian_server::router::region_selector::{Abandoned, Move, Reason, RegionSelector};
 use std::time::Duration;
 
 pub const PROPERTY: &str = "routers";
@@ -12,31 +12,27 @@ pub const PROPERTY: &str = "routers";
 /// The history of one router.
 #[derive(Default)]
 pub(super) struct Checks {
-    /// Every notice that this process has been given.
+    /// Every notice that this process has held.
     given: Vec<Notice>,
     /// The region that it left as degraded, until that is no longer abandoned.
-    left_degraded: Option<usize>,
+    left_degraded: Option<Abandoned>,
 }
 
 impl Checks {
-    pub(super) fn after_restart(self) -> Checks {
-        Checks { given: Vec::new(), ..self }
-    }
-
-    pub(super) fn pass_notice(&mut self, selector: &mut RegionSelector, notice: Notice) {
-        if !self.given.contains(&notice) {
-            self.given.push(notice.clone());
-        }
-        selector.noticed(notice);
+    pub(super) fn restarted(&mut self) {
+        self.given.clear();
     }
 
     /// Gives each earlier notice to a copy of the selector again, as a node that was cut off would.
     pub(super) fn replay_notices(
-        &self,
+        &mut self,
         selector: &RegionSelector,
         now: Duration,
         journal: &Journal,
     ) {
+        let mut new = selector.notices();
+        new.retain(|notice| !self.given.contains(notice));
+        self.given.extend(new);
         for notice in &self.given {
             let mut copy = selector.clone();
             copy.noticed(notice.clone());
@@ -47,21 +43,27 @@ impl Checks {
         }
     }
 
-    pub(super) fn moved(&mut self, step: Move, is_target_degraded: bool, journal: &Journal) {
+    pub(super) fn moved(
+        &mut self,
+        step: Move,
+        selector: &RegionSelector,
+        now: Duration,
+        journal: &Journal,
+    ) {
+        self.review(selector);
         if step.reason != Reason::Degraded {
             return;
         }
-        if is_target_degraded {
+        if selector.status(now).regions[step.to].degraded {
             journal.violation(PROPERTY, format!("{step:?} goes to a degraded region"));
         }
-        if let Some(earlier) = self.left_degraded.replace(step.from) {
-            let name = REGIONS[earlier];
-            journal.violation(PROPERTY, format!("{step:?} precedes the return of {name}"));
+        let left = selector.abandoned().into_iter().find(|it| it.region == REGIONS[step.from]);
+        if let Some(Abandoned { region, .. }) = std::mem::replace(&mut self.left_degraded, left) {
+            journal.violation(PROPERTY, format!("{step:?} precedes the return of {region}"));
         }
     }
 
     pub(super) fn review(&mut self, selector: &RegionSelector) {
-        let abandoned = selector.abandoned();
-        self.left_degraded.take_if(|at| abandoned.iter().all(|it| it.region != REGIONS[*at]));
+        self.left_degraded.take_if(|left| !selector.abandoned().contains(left));
     }
 }

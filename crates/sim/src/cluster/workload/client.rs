@@ -1,14 +1,15 @@
-//! A client of the DynamoDB API. Its requests run in the process of a node, from their JSON on.
+//! A client of the DynamoDB API. Its requests run in the process of a router or a node, from their JSON on.
 
+use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::interruption::Interruption;
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
-use crate::cluster::router::ROUTERS;
+use crate::cluster::router::{Mishaps, ROUTERS};
 use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_api::RequestContext;
-use meridian_api::fencing::{self, Hold};
+use meridian_api::fencing;
 use meridian_base::NodeId;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation, Retry};
@@ -79,16 +80,15 @@ impl Client {
 
     /// Sends a request once.
     pub async fn attempt(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
-        let router = self.dice.place(ROUTERS);
-        let (hosts, tokens) = match self.route {
-            Route::Region(region) => (self.world.hosts_of(region), None),
+        let hosts = match self.route {
+            Route::Region(region) => self.world.hosts_of(region),
             Route::Ready(region) => {
-                (self.world.hosts_where(|it| it.site.region == region && it.is_ready()), None)
+                self.world.hosts_where(|it| it.site.region == region && it.is_ready())
             }
-            Route::Node(id) => (self.world.hosts_where(|host| host.id == id), None),
+            Route::Node(id) => self.world.hosts_where(|host| host.id == id),
             Route::Router => {
-                let (hosts, tokens) = self.world.routers.targets(router);
-                (hosts, Some(tokens))
+                let router = self.dice.place(ROUTERS);
+                return self.attempt_through(router, operation, body).await.0;
             }
         };
         let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
@@ -96,16 +96,7 @@ impl Client {
             rt::sleep(delay).await;
         }
         if let Some(after) = self.kill_after.take() {
-            let (world, host) = (Arc::clone(&self.world), Arc::clone(&host));
-            rt::spawn(async move {
-                rt::sleep(after).await;
-                if world.is_turbulent.load(Relaxed) && world.calm.try_read().is_ok() {
-                    world
-                        .journal
-                        .event(Event::Kill, format_args!("node {}, during a request", host.id));
-                    host.crash(false);
-                }
-            });
+            kill_during_request(&self.world, &host, after);
         }
         let interruption = match operation {
             Operation::CreateTable | Operation::UpdateTable | Operation::DeleteTable => {
@@ -118,30 +109,47 @@ impl Client {
             _ => Interruption::default(),
         };
         let (target, body) = (operation.target(), body.to_string());
-        let world = Arc::clone(&self.world);
         let response = host.call(|node| async move {
             let region = node.options.region.clone();
             let context =
                 RequestContext { region, endpoint: String::new(), require_s3_permissions: false };
             let handled =
                 meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None);
-            let (response, hold) =
-                fencing::scope(tokens, interruption.run(Box::pin(handled))).await;
-            let response = response?;
-            if response.is_err() && hold == Some(Hold::Fence) {
-                world.journal.count(Event::RequestFenced);
-                world.routers.fenced(router, &world.journal);
-            }
-            Some(response)
+            fencing::scope(None, interruption.run(Box::pin(handled))).await.0
         });
         let response = rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await;
-        let failure = match response.ok().and_then(Result::ok).flatten() {
+        let response = response.ok().and_then(Result::ok).flatten();
+        let parse =
+            |body: Vec<u8>| match body.is_empty() {
+            true => Value::Null,
+            false => serde_json::from_slice(&body).expect("a response is JSON"),
+        };
+        self.outcome(operation, response.map(|it| it.map(parse)))
+    }
+
+    /// Sends a request once to a router. Also returns the region that responded.
+    pub async fn attempt_through(
+        &mut self,
+        router: usize,
+        operation: Operation,
+        body: &Value,
+    ) -> (Result<Value, Failure>, Option<usize>) {
+        let mishaps = Mishaps { delay: self.delay.take(), kill_after: self.kill_after.take() };
+        let sending = self.world.routers.send(router, (operation, body), mishaps);
+        let response = rt::timeout(TIMEOUT, sending).await.ok().flatten();
+        let region = response.as_ref().and_then(|it| it.region);
+        (self.outcome(operation, response.map(|it| it.result)), region)
+    }
+
+    fn outcome(
+        &self,
+        operation: Operation,
+        response: Option<Result<Value, ApiError>>,
+    ) -> Result<Value, Failure> {
+        let failure = match response {
             Some(Ok(body)) => {
                 self.world.journal.count_operation(operation);
-                if body.is_empty() {
-                    return Ok(Value::Null);
-                }
-                return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
+                return Ok(body);
             }
             Some(Err(ApiError::RpoLimitReached(_))) => {
                 self.world.journal.count(Event::RpoRefusal);
@@ -216,6 +224,18 @@ impl Client {
             }
         }
     }
+}
+
+/// Kills the node that has just got a request, unless the run allows no fault by then.
+pub fn kill_during_request(world: &Arc<World>, host: &Arc<Host>, after: Duration) {
+    let (world, host) = (Arc::clone(world), Arc::clone(host));
+    rt::spawn_in(rt::Process::default(), async move {
+        rt::sleep(after).await;
+        if world.is_turbulent.load(Relaxed) && world.calm.try_read().is_ok() {
+            world.journal.event(Event::Kill, format_args!("node {}, during a request", host.id));
+            host.crash(false);
+        }
+    });
 }
 
 /// The attribute `v` of items, by key.
