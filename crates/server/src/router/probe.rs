@@ -58,6 +58,7 @@ pub(super) async fn probe(shared: Arc<Shared>, node: Arc<Node>) {
             config.probe_interval
         };
         tokio::select! {
+            biased;
             () = tokio::time::sleep_until(begin + interval) => {}
             // A request could not connect.
             () = node.fell.notified(), if has_responded => {}
@@ -207,7 +208,7 @@ pub(super) async fn learn(shared: Arc<Shared>) {
         let at = if turn % 2 == 0 { region } else { turn / 2 % config.regions.len() };
         let endpoints = shared.admin_endpoints(at);
         let Some(endpoint) = endpoints.get(turn / 2 % endpoints.len().max(1)) else { continue };
-        let client = NodeAdmin::new(config, endpoint, LEARN_TIMEOUT + config.latency);
+        let client = NodeAdmin::new(&shared, endpoint, LEARN_TIMEOUT + config.latency);
         // A node that does not answer is no news: the probes see it.
         let Ok(answer) = client.get("/admin/regions").await else { continue };
         membership.follow(&shared, &answer);

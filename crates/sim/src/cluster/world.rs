@@ -67,7 +67,7 @@ impl World {
         let world = Arc::new(World {
             dice_given: Mutex::default(),
             agenda: Agenda::new(&surroundings.plan),
-            routers: Routers::new(surroundings.plan.regions().len()),
+            routers: Routers::new(&surroundings.plan),
             surroundings: Arc::new(surroundings),
             hosts: Mutex::default(),
             regions: Mutex::default(),
@@ -90,6 +90,7 @@ impl World {
             }
         }
         rt::spawn(Arc::clone(&world).supervise());
+        Routers::start(&world);
         world
     }
 
@@ -97,7 +98,6 @@ impl World {
         loop {
             rt::sleep(RESTART_INTERVAL).await;
             self.hosts().iter().for_each(Host::supervise);
-            self.routers.probe(&self.serving_hosts(), &self.journal);
         }
     }
 

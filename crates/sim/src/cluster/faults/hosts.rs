@@ -3,6 +3,7 @@
 use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, WRONG_CLOCK_MS_MAX};
 use crate::cluster::record::event::Event;
+use crate::cluster::router::announce_shutdown;
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_runtime as rt;
@@ -14,7 +15,7 @@ use std::time::Duration;
 const DISK_FULL_GRACE: Duration = Duration::from_secs(7);
 
 /// Injects a fault, and returns when it has ended.
-pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Dice) {
+pub async fn inject(world: &Arc<World>, fault: Event, host: &Arc<Host>, dice: &mut Dice) {
     let duration = dice.millis(100, 6_000);
     world.journal.event(fault, format_args!("node {} of {}, {duration:?}", host.id, host.site));
     match fault {
@@ -34,6 +35,7 @@ pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Di
             end_fuse(host, duration + Duration::from_secs(1)).await;
         }
         Event::GracefulRestart => {
+            announce_shutdown(world, host).await;
             host.terminate();
             let Some(life) = host.life() else { return };
             while host.node().is_some() && !life.is_dead() {

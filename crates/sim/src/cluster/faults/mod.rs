@@ -62,9 +62,10 @@ async fn inject(
         Event::SlowDisk | Event::RegionSlowDisks => {
             slow_disks::inject(world, fault, &host, dice).await
         }
-        Event::RouterCutOff | Event::RouterPaused | Event::RouterRestarted => {
-            routers::inject(world, fault, dice).await
-        }
+        Event::RouterCutOff
+        | Event::RouterPaused
+        | Event::RouterRestarted
+        | Event::RouterStateLost => routers::inject(world, fault, dice).await,
         Event::StoreFailing | Event::StoreSlow => disturb_store(world, fault, dice).await,
         // The nodes follow the majority of clocks, so only a minority may be wrong.
         Event::WrongClock => {

@@ -8,6 +8,7 @@ use crate::cluster::hosts::network::address_of;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::hosts::volume::{DiskFaults, Disks, SimVolume};
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, Site};
+use crate::cluster::router::addresses_of;
 use crate::environment::clock::SimClock;
 use crate::environment::lifeline::{Lifeline, process_of};
 use crate::random::Dice;
@@ -15,7 +16,6 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::{Buckets, Place};
 use meridian_base::NodeId;
-use meridian_control::NodeAddresses;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_node::{Node, NodeOptions};
@@ -252,12 +252,11 @@ impl Host {
 
     fn options(&self, volume: SimVolume) -> NodeOptions {
         let (plan, faults) = (&self.surroundings.plan, Arc::clone(&self.disk_faults));
-        let peer = address_of(self.id).to_string();
         let options = Options {
             node: self.id,
             region: self.site.to_string(),
             zone: plan.zone(self.id),
-            addresses: NodeAddresses { peer, client: String::new(), admin: String::new() },
+            addresses: addresses_of(self.id),
             seeds: self.seeds.iter().map(|seed| address_of(*seed).to_string()).collect(),
             resolver: Arc::new(|_| Ok(Vec::new())),
             auto_join: plan.auto_join,

@@ -11,7 +11,7 @@ use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
 use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
-use crate::cluster::properties::health;
+use crate::cluster::properties::{health, routers};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::ITEMS;
@@ -105,7 +105,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         }
         world.lacks_rpo_limit.store(false, Relaxed);
     }
-    world.routers.readmit(region);
+    routers::await_return(operator, region).await;
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
 }

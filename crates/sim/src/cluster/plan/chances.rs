@@ -18,7 +18,7 @@ impl Plan {
         let (is_possible, chance) = match event {
             // Tables.
             ColdTable | MovedTable => (is_global, usual),
-            RoamingTable => (is_global && level >= 3, usual),
+            RoamingTable | RoutedTable => (is_global && level >= 3, usual),
             StrongTable => (self.nodes.len() == STRONG_REGIONS && level >= 2, usual),
             // Features.
             Counters => (has(ItemsTable) && is_global, LIKELY),
@@ -68,6 +68,7 @@ impl Plan {
             // A restore test would report the damage as well.
             ReplicaDamaged => (level >= 3 && !has(BackupPlan), usual / 2),
             SettingChanged => (has(Settings), LIKELY),
+            ReadsShared => (has(RoutedTable), 1000),
             Import | BulkPut => (level >= 4, usual / 2),
             _ => (true, usual),
         };

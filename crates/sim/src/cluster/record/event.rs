@@ -70,6 +70,7 @@ events! {
         RoamingTable
         OrdersTable
         SwappedTables
+        RoutedTable
     }
     Feature {
         Counters
@@ -114,6 +115,7 @@ events! {
         RouterCutOff
         RouterPaused
         RouterRestarted
+        RouterStateLost
     }
     Targeted {
         ProposalHeld
@@ -159,6 +161,7 @@ events! {
         DeletionRaced
         TableMoved
         ReplicaCycled
+        ReadsShared
         TableKept
         Import
         BulkPut
@@ -194,6 +197,10 @@ events! {
         RequestFenced
         CounterChecked
         RouterFollowed
+        RebuildNoticed
+        DelayedWriteRefused
+        ServedByOtherRegion
+        ReadShareChecked
         RegionEvacuated
         RegionLostAutomatically
         StrandedWriteListed
@@ -272,7 +279,10 @@ impl Event {
     /// How often an episode can have an action. Those that take little time occur more often.
     pub fn repeats_max(self) -> u64 {
         match self {
-            Event::PartitionSplit | Event::TableMoved | Event::ReplicaCycled => 4,
+            Event::PartitionSplit
+            | Event::TableMoved
+            | Event::ReplicaCycled
+            | Event::ReadsShared => 4,
             Event::Evacuation | Event::ModeChanged | Event::ReplicaAdded | Event::IndexAdded => 2,
             Event::SettingChanged | Event::TablesSwapped | Event::OperationCancelled => 3,
             _ => 1,

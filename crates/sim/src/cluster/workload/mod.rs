@@ -11,6 +11,7 @@ pub mod global;
 pub mod moves;
 mod orders;
 pub mod registers;
+mod routed;
 pub mod stream;
 pub mod tables;
 pub mod vectors;
@@ -49,6 +50,7 @@ pub const WORKLOADS: &[Workload] = &[
     basic::ROAMING_TABLE,
     orders::ORDERS_TABLE,
     swaps::SWAPPED_TABLES,
+    routed::ROUTED_TABLE,
 ];
 
 /// The results of tasks. A task that panics has none, and the runtime reports the panic.
