@@ -6,6 +6,7 @@
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A request that a node asks the router to hold had no effect, and is resent until its deadline.
 //! - A pinned request reaches no other region than its own.
+//! - If a region other than the current one lacks the table, the request returns to the current one.
 //! - During a hold, only eventually consistent reads reach the region that has taken over.
 
 pub(super) mod resend;
@@ -85,6 +86,8 @@ pub(super) async fn forward(
     let mut risen = shared.risen.subscribe();
     let mut tried: Vec<Arc<Node>> = Vec::new();
     let (mut sent, mut redirect, mut home) = (false, None, None);
+    // The regions whose replica was removed before this router learned of it.
+    let mut lacking: Vec<usize> = Vec::new();
     let for_leader = operation.and_then(|operation| LeaderRequest::of(operation, &body));
     match for_leader {
         Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
@@ -95,6 +98,7 @@ pub(super) async fn forward(
         let is_redirected = redirect.is_some();
         let detour = redirect.take().or_else(|| {
             table_routes::detour(shared, operation.filter(|_| chosen == Route::Current), &body)
+                .filter(|detour| !lacking.contains(&detour.region))
         });
         // The home of a table is chosen again after every hold and failure.
         let (route, tokens) = match (&detour, home.take()) {
@@ -181,6 +185,15 @@ pub(super) async fn forward(
                 tried.clear();
                 continue;
             }
+            Attempt::Answer(answer)
+                if route != chosen
+                    && tables::is_not_found(&answer)
+                    && !lacking.contains(&region) =>
+            {
+                lacking.push(region);
+                tried.clear();
+                continue;
+            }
             Attempt::Answer(mut answer) => {
                 if let Some((hint, request)) =
                     answer.headers().get(&LEADER).zip(for_leader.as_ref())
@@ -188,7 +201,13 @@ pub(super) async fn forward(
                     learn_leader(shared, region, request, hint);
                 }
                 tables::record(shared, region, operation, &body, answer.status());
-                match tables::check_response(shared, region, guarded, &body, &mut answer) {
+                match tables::check_response(
+                    shared,
+                    (region, &lacking),
+                    guarded,
+                    &body,
+                    &mut answer,
+                ) {
                     Ok(()) => return Ok((region, answer)),
                     Err(elsewhere) => home = Some(home_of(elsewhere)?),
                 }

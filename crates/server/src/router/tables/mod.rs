@@ -50,7 +50,7 @@ pub(super) fn check_request(
     operation: Option<Operation>,
     body: &[u8],
 ) -> Result<(), Elsewhere> {
-    let lookup = Lookup { shared, serving: region, is_not_found: false };
+    let lookup = Lookup { shared, serving: region, is_not_found: false, lacking: &[] };
     match operation {
         Some(Operation::CreateTable) => lookup.check_named(Operation::CreateTable, body),
         // Its response comes too late, because other statements may have been applied by then.
@@ -84,16 +84,16 @@ pub(super) fn record(
     }
 }
 
-/// Checks the response of `region` to a request.
+/// Checks the response of `region` to a request. The regions in `lacking` have not found its table either.
 pub(super) fn check_response(
     shared: &Shared,
-    region: usize,
+    (region, lacking): (usize, &[usize]),
     operation: Option<Operation>,
     body: &[u8],
     response: &mut Response<Bytes>,
 ) -> Result<(), Elsewhere> {
     let Some(operation) = operation else { return Ok(()) };
-    let lookup = |is_not_found| Lookup { shared, serving: region, is_not_found };
+    let lookup = |is_not_found| Lookup { shared, serving: region, is_not_found, lacking };
     match (response.status(), operation) {
         (StatusCode::OK, Operation::BatchExecuteStatement)
             if shared.tables().has_others(region) =>
@@ -101,17 +101,16 @@ pub(super) fn check_response(
             lookup(false).rewrite_statement_errors(response);
             Ok(())
         }
-        (StatusCode::BAD_REQUEST, _) if is_not_found(response.body()) => {
-            lookup(true).check_named(operation, body)
-        }
+        _ if is_not_found(response) => lookup(true).check_named(operation, body),
         _ => Ok(()),
     }
 }
 
 /// The type is the first member of an error, so that the rest, which may hold an item, need not be read.
-fn is_not_found(error: &[u8]) -> bool {
-    let kind = error.split(|byte| *byte == b'"').nth(3).unwrap_or_default();
-    NOT_FOUND.iter().any(|name| kind.ends_with(name.as_bytes()))
+pub(super) fn is_not_found(response: &Response<Bytes>) -> bool {
+    let kind = || response.body().split(|byte| *byte == b'"').nth(3).unwrap_or_default();
+    response.status() == StatusCode::BAD_REQUEST
+        && NOT_FOUND.iter().any(|name| kind().ends_with(name.as_bytes()))
 }
 
 /// The search for the tables of one request in the other regions.
@@ -120,6 +119,8 @@ struct Lookup<'s> {
     serving: usize,
     /// Whether the serving region has reported one of them as missing.
     is_not_found: bool,
+    /// The other regions that have reported the same.
+    lacking: &'s [usize],
 }
 
 impl Lookup<'_> {
@@ -140,6 +141,7 @@ impl Lookup<'_> {
         let holder = |table: &str| {
             tables.holders(table).find(|holder| {
                 *holder != self.serving
+                    && !self.lacking.contains(holder)
                     && (!tables.has(self.serving, table) || was_removed(table, *holder))
                     && (operation.is_about_items() || unavailable.contains(holder))
             })
@@ -150,7 +152,7 @@ impl Lookup<'_> {
         let has_all = |home: &usize| named.iter().all(|table| tables.has(*home, table));
         let is_served =
             named.iter().find(|other| *other != table && tables.has(self.serving, other));
-        let home = homes.iter().copied().find(has_all);
+        let home = homes.iter().copied().filter(|it| !self.lacking.contains(it)).find(has_all);
         let error = match (home, is_served) {
             (Some(home), None) => return Err(Elsewhere::Home(home)),
             (Some(home), Some(_)) if is_eventual_read(operation, body) => {

@@ -81,3 +81,17 @@ async fn a_share_moves_only_eventual_reads_and_only_to_a_region_that_has_caught_
     report("lag.a=2001");
     await_share(&world, 0).await;
 }
+
+#[tokio::test]
+async fn a_read_returns_from_a_share_whose_replica_is_gone() {
+    let share = json!({"region": "b", "percent": 100});
+    let world =
+        routed(json!([{"table": "orders", "is_moving": false, "epoch": 0, "read_share": share}]))
+            .await;
+    world.nodes[2..].iter().for_each(|it| *it.script.health.lock().unwrap() = Some("lag.a=0"));
+    await_share(&world, 100).await;
+    world.nodes[2..].iter().for_each(|it| it.script.has_tables.store(false, Ordering::SeqCst));
+    assert_eq!(call(&world, Operation::GetItem, get("orders", false)).await, "200 a");
+    world.nodes[..2].iter().for_each(|it| it.script.has_tables.store(false, Ordering::SeqCst));
+    assert_eq!(call(&world, Operation::GetItem, get("orders", false)).await, "400 a");
+}

@@ -119,8 +119,7 @@ impl Client {
         });
         let response = rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await;
         let response = response.ok().and_then(Result::ok).flatten();
-        let parse =
-            |body: Vec<u8>| match body.is_empty() {
+        let parse = |body: Vec<u8>| match body.is_empty() {
             true => Value::Null,
             false => serde_json::from_slice(&body).expect("a response is JSON"),
         };
