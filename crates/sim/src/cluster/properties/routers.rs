@@ -6,8 +6,8 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::router::{PROPERTY, ROUTERS};
 use crate::cluster::world::World;
-use meridian_control::feature_level::Feature;
-use meridian_control::global::RegionStatus;
+use meridian_control::global::operations::{Kind, Selection};
+use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,19 +38,23 @@ fn split(world: &World) -> Option<Vec<&'static str>> {
     (are_active && differ && !world.routers.await_rebuild()).then_some(regions)
 }
 
-/// Waits until no router keeps away from a region because of its rebuild. A cluster that does not record the rebuild,
-/// or had no table to fill, needs the operator for that.
+/// Waits until no router keeps away from a region because of its rebuild. The routers must notice its end by themselves
+/// if one operation adds and fills the region. Otherwise, or if that operation fails, the operator tells them.
 pub async fn await_return(operator: &mut Session, region: usize) {
-    let world = Arc::clone(&operator.world);
-    if !world.plan.feature_level.allows(Feature::Fencing)
-        || world.plan.global_tables().next().is_none()
-    {
-        return world.routers.readmit(region);
-    }
-    while world.routers.await_rebuild() {
+    let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
+    let is_automatic = |global: Arc<GlobalState>| {
+        let operation = global.operation(name, Kind::Add);
+        operation.is_some_and(|it| it.is_running() || it.is_completed())
+            && global.last_addition(name).is_some_and(|it| it.tables != Selection::None)
+            && world.status(region) == Some(RegionStatus::Active)
+    };
+    while world.global().is_some_and(is_automatic) {
+        if !world.routers.await_rebuild() {
+            return world.journal.count(Event::RebuildNoticed);
+        }
         // The backfill of another table may need them.
         return_others(operator, region).await;
         operator.wait("a router does not return to the rebuilt region").await;
     }
-    world.journal.count(Event::RebuildNoticed);
+    world.routers.readmit(region);
 }
