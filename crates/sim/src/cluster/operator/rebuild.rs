@@ -20,6 +20,7 @@ use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
+use meridian_control::global::operations::Selection;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,11 +60,19 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
     let site = Site { region, generation: old[0].site.generation + 1 };
     let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
+    let wanted: Vec<_> = world.plan.global_tables().map(str::to_owned).collect();
+    // Only a cluster that records operations fills the tables by itself.
+    let fills = world.global().is_some_and(|it| it.is_fenced()) && operator.dice.chance(600);
     loop {
         operator.pause(500, 2_500).await;
         return_others(operator, region).await;
         return_if_lost(operator, region, &new).await;
-        let add = AdminCall::RegionAdd { region: name.clone(), rebuild: true };
+        let add = if fills {
+            let tables = Selection::Named(wanted.clone());
+            AdminCall::RegionAddAndFill { region: name.clone(), rebuild: true, tables }
+        } else {
+            AdminCall::RegionAdd { region: name.clone(), rebuild: true }
+        };
         let added = operator.call(survives, add).await.map(|added| decode::<RegionAdded>(&added));
         let (output, used_ids) = match added {
             // A node that was down at the time is left out.
@@ -83,7 +92,6 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         }
         operator.wait(output).await;
     }
-    let wanted: Vec<_> = world.plan.global_tables().map(str::to_owned).collect();
     loop {
         return_if_lost(operator, region, &new).await;
         let fill = AdminCall::RegionFill { region: name.clone(), tables: Some(wanted.clone()) };
