@@ -69,11 +69,14 @@ pub(super) fn stall_of(node: &Node, entry: &Entry) -> Option<(u64, String)> {
     Some((stall.idle_ms, format!("no progress for {}{sequel}", in_words(idle))))
 }
 
+/// The instance and the highest mark of each operation, by its id.
+type Marks = BTreeMap<String, (u64, Mark)>;
+
 pub struct Deadlines {
     node: Arc<Node>,
     steps: JobSteps,
-    /// The time of the previous check, and the instance and highest mark of each operation that it found.
-    previous: Option<(rt::Instant, BTreeMap<String, (u64, Mark)>)>,
+    /// The time of the previous check, and what it found.
+    previous: Option<(rt::Instant, Marks)>,
 }
 
 impl Deadlines {

@@ -124,8 +124,11 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
 /// Whether the operator has asked to cancel the restore of a table, and that table is gone.
 pub(super) fn was_restore_cancelled(world: &World, region: usize, name: &str) -> bool {
     world.was_cancellation_requested(&format!("restore/{}/{name}", REGIONS[region]))
-        && world.hosts_of(region).iter().all(|host| host.is_ready())
-        && world.table(region, name).is_none()
+        && is_gone(world, region, name)
+}
+
+fn is_gone(world: &World, region: usize, name: &str) -> bool {
+    world.hosts_of(region).iter().all(|host| host.is_ready()) && world.table(region, name).is_none()
 }
 
 /// Waits for a table that is being restored, compares it with the history of its source, and deletes it.
@@ -162,7 +165,7 @@ pub(super) async fn delete_restored(
 ) {
     let world = &operator.world;
     let delete = (Operation::DeleteTable, json!({"TableName": name}));
-    ensure(operator, client, delete, is_gone).await;
+    ensure(operator, client, delete, || is_gone(world, region, name)).await;
 }
 
 /// The contents of a table in the home region at a time.
