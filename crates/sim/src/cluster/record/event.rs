@@ -229,6 +229,7 @@ events! {
         RecordRedelivered
         FailureRecordSent
         RpoRefusal
+        ResentBeyondRpoLimit
         StrongRequestServedAway
         NoQuorumRefusal
         HeldOverHalfAMinute

@@ -222,6 +222,11 @@ impl Environment for Connections {
             {
                 world.journal.count(Event::RequestFenced);
             }
+            if response.headers().contains_key("x-meridian-resend-to")
+                && String::from_utf8_lossy(response.body()).contains("RPO limit")
+            {
+                world.journal.count(Event::ResentBeyondRpoLimit);
+            }
             if response.headers().contains_key("x-meridian-expired") {
                 world.journal.count(Event::DelayedWriteRefused);
             }

@@ -18,7 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 /// The events after which updates may be lost.
-const UNPLANNED: [Event; 7] = [
+const UNPLANNED: [Event; 8] = [
+    Event::ResentBeyondRpoLimit,
     Event::RouterFailedOver,
     Event::RegionFailed,
     Event::RegionLostAutomatically,
