@@ -41,7 +41,7 @@ pub fn readiness(check: Result<(), String>) -> HttpResponse {
     }
 }
 
-/// The body of a request: hyper's, or the complete one of a [simulation](crate::simulation).
+/// The body of a request: hyper's, or the complete one of a [simulation](crate::router::simulation).
 pub trait RequestBody: Body<Data = Bytes, Error: Send> + Send + Unpin {}
 
 impl<B: Body<Data = Bytes, Error: Send> + Send + Unpin> RequestBody for B {}

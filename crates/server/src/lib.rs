@@ -26,7 +26,6 @@ pub mod panics;
 pub mod process;
 pub mod router;
 pub mod shutdown_notice;
-pub mod simulation;
 pub mod traces;
 mod write_expiry;
 

@@ -14,6 +14,7 @@ mod changed_keys;
 mod install;
 #[cfg(test)]
 mod tests;
+mod token_reuse;
 
 use crate::comparison::StateHasher;
 use crate::header::{Header, LogPosition, Marks};

@@ -19,7 +19,6 @@
 //! Tested by `transact/tests.rs`.
 
 pub(crate) mod codec;
-mod reuse;
 #[cfg(test)]
 mod tests;
 

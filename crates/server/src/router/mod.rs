@@ -31,6 +31,7 @@ mod publisher;
 mod reads;
 pub mod region_selector;
 mod regional;
+pub mod simulation;
 mod slow_nodes;
 mod standby;
 mod state_file;
@@ -47,7 +48,7 @@ use crate::certificate_watch;
 use crate::config::{Address, RouterConfig};
 use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
-use crate::simulation::Environment;
+use crate::router::simulation::Environment;
 use ejection::RegionPath;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -69,8 +70,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-pub use edge::simulated::SimulatedRouter;
 
 /// Where the traffic goes, as requests in flight see it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use super::ejection::NodePath;
 use super::liveness::Liveness;
 use crate::config::{Address, RouterConfig};
-use crate::simulation::Environment;
+use crate::router::simulation::Environment;
 use crate::write_expiry::{EXPIRES, ProbedClock};
 use bytes::Bytes;
 use futures_util::future::join_all;

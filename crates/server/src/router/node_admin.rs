@@ -3,7 +3,7 @@
 use super::Shared;
 use crate::admin::{Action, action};
 use crate::config::Address;
-use crate::simulation::Environment;
+use crate::router::simulation::Environment;
 use http::{Method, StatusCode, Uri};
 use meridian_admin::ErrorCode;
 use meridian_admin::client::{AdminClient, CallError};

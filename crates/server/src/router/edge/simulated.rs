@@ -1,4 +1,4 @@
-//! A router without listeners, whose network and state file are those of a [simulation](crate::simulation).
+//! A router without listeners, whose network and state file are those of a [simulation](crate::router::simulation).
 
 use super::RouterEdge;
 use crate::config::RouterConfig;
@@ -6,7 +6,9 @@ use crate::http::TARGET;
 use crate::listener::Standing;
 use crate::router::Shared;
 use crate::router::region_selector::RegionSelector;
-use crate::simulation::{CALLER, Environment, Request, Response, collect, known_connection};
+use crate::router::simulation::{
+    CALLER, Environment, Request, Response, collect, known_connection,
+};
 use http::{HeaderValue, Method};
 use http_body_util::Full;
 use meridian_runtime::{self as rt, Process};

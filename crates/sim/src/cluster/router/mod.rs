@@ -17,7 +17,7 @@ use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::world::World;
 use meridian_runtime as rt;
 use meridian_server::router::region_selector::RegionSelector;
-use meridian_server::simulation::Request;
+use meridian_server::router::simulation::Request;
 use meridian_wire::{ApiError, Operation};
 use ports::Ports;
 use process::Machine;

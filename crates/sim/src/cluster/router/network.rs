@@ -21,7 +21,7 @@ use meridian_node::Node;
 use meridian_runtime as rt;
 use meridian_runtime::Process;
 use meridian_server::router::region_selector::Move;
-use meridian_server::simulation::{Environment, Request, Response};
+use meridian_server::router::simulation::{Environment, Request, Response};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -12,7 +12,7 @@ use meridian_node::Node;
 use meridian_runtime as rt;
 use meridian_runtime::Process;
 use meridian_server::ApiHandler;
-use meridian_server::simulation::{ClientPort, Request};
+use meridian_server::router::simulation::{ClientPort, Request};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 

@@ -13,7 +13,7 @@ use meridian_runtime as rt;
 use meridian_runtime::Process;
 use meridian_server::config::{Address, LogFormat, RouterConfig, RouterRegion};
 use meridian_server::router::region_selector::{Move, Reason, RegionSelector, Status};
-use meridian_server::simulation::{Request, Response, SimulatedRouter};
+use meridian_server::router::simulation::{Request, Response, SimulatedRouter};
 use meridian_wire::Operation;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 
 use super::Routed;
 use crate::cluster::plan::REGIONS;
-use meridian_server::simulation::Response;
+use meridian_server::router::simulation::Response;
 use meridian_wire::{ApiError, CancellationReason};
 use serde_json::Value;
 

@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-pub use crate::router::SimulatedRouter;
+pub use super::edge::simulated::SimulatedRouter;
 
 pub type Request = http::Request<Bytes>;
 pub type Response = http::Response<Bytes>;

@@ -2,7 +2,7 @@
 //!
 //! Tested by `transact/tests/claims.rs`.
 
-use super::{Decision, Token, TransactId};
+use crate::transact::{Decision, Token, TransactId};
 use crate::{PartitionError, layout};
 use meridian_base::PartitionId;
 use meridian_storage::Engine;
