@@ -8,7 +8,7 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, region_fault,
 };
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
-use meridian_admin::fault::FaultKind;
+use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_admin::types::PromoteRequest;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Tokens};
@@ -119,7 +119,7 @@ async fn another_complete_replica_serves_when_the_source_fails() {
 async fn requests_do_not_return_to_a_source_that_has_failed() {
     let cluster = backfilling(FeatureLevel::LATEST, 3).await;
     let faults = &cluster.node(1).faults;
-    faults.set_network_faults(&[region_fault(FaultKind::Blackhole, 1)]);
+    faults.set_network_faults(&[region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 1)]);
     balance(&cluster, 3, TABLE, "b").await;
     succeeds(&cluster, 3, &increment()).await;
     let served = balance(&cluster, 2, TABLE, "a").await;
