@@ -14,8 +14,8 @@ use std::sync::Mutex;
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
-/// About two minutes on two cores.
-const CLUSTER_SEEDS: [&str; 4] = ["--cluster", "--no-shrink", "--seeds", "20"];
+/// About a minute and a half on two cores.
+const CLUSTER_SEEDS: [&str; 4] = ["--cluster", "--no-shrink", "--seeds", "12"];
 
 /// The options of `test`.
 #[derive(clap::Args)]

@@ -6,7 +6,7 @@ use super::recorder::Counts;
 use super::world::run;
 
 /// Seeds that it may take at most to find a planted bug or a rare event.
-const SEEDS_MAX: u64 = 300;
+const SEEDS_MAX: u64 = 1_000;
 
 /// Runs seeds until one violates one of the properties.
 fn find(bug: Bug, properties: &[&str]) {

@@ -7,6 +7,7 @@ use crate::cluster::operator::session::decode;
 use crate::cluster::operator::tables::{
     check_restored, delete_restored, history_at, was_restore_cancelled,
 };
+use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::accounts;
 use meridian_admin::backend::{AdminCall, AdminError};
@@ -170,12 +171,16 @@ impl Archivist {
         };
         let is_active = job.tables.iter().all(|table| table.status == Some(TableState::Active));
         let journal = &self.world.journal;
+        let restore = format!("restore/{}/{name}", REGIONS[self.world.plan.home]);
         match job.state {
             OperationState::Completed if is_active || purpose == RestorePurpose::Verify => {
                 journal.count(Event::RestoreJobCompleted);
             }
             OperationState::Failed if may_fail => journal.count(Event::DamageReported),
             OperationState::Cancelled => return None,
+            OperationState::Failed if self.world.was_cancellation_requested(&restore) => {
+                return None;
+            }
             _ => journal.violation("restore", format!("{start:?} ends as {job:?}")),
         }
         Some(job)
