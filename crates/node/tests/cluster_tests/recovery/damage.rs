@@ -286,7 +286,7 @@ async fn a_snapshot_of_a_running_node_is_detected_without_a_leader_that_remember
 async fn a_region_that_went_back_as_a_whole_starts() {
     let mut region = Region::start(EngineKind::Lsm).await;
     fill(region.node(1), "kept", 20).await;
-    region.stop_nodes().await;
+    end_processes(&mut region).await;
     for id in 1..=3 {
         copy(&region.data(id), &region.data(id).with_extension("kept"));
     }
@@ -295,7 +295,7 @@ async fn a_region_that_went_back_as_a_whole_starts() {
     }
     region.is_ready().await;
     fill(region.node(1), "gone", 20).await;
-    region.stop_nodes().await;
+    end_processes(&mut region).await;
     for id in 1..=3 {
         std::fs::remove_dir_all(region.data(id)).unwrap();
         std::fs::rename(region.data(id).with_extension("kept"), region.data(id)).unwrap();
@@ -307,4 +307,15 @@ async fn a_region_that_went_back_as_a_whole_starts() {
     region.is_whole().await;
     is_filled(region.node(2), "kept", 20).await;
     region.stop().await;
+}
+
+/// Stops the nodes, and waits until none of their tasks can still write or report a start counter, as the end of a
+/// process ensures.
+async fn end_processes(region: &mut Region) {
+    let counters = [1, 2, 3].map(|id| Arc::downgrade(&region.node(id).membership.guard.starts));
+    region.stop_nodes().await;
+    eventually("the start counters are dropped", async || {
+        counters.iter().all(|counter| counter.strong_count() == 0)
+    })
+    .await;
 }
