@@ -217,6 +217,7 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
     fail("region-2").await;
     cluster.node(3).options.switch.set(true);
     cluster.put(1, "left-behind", "v").await;
+    let written = tokio::time::Instant::now();
     eventually("the others have a quorum", async || {
         !node.region_answers("region-3") && node.replication.confirm_global().await
     })
@@ -236,6 +237,8 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
     let warnings = failback.unwrap().warnings;
     assert!(warnings.iter().any(|it| it.contains("are not listed")), "{warnings:?}");
 
+    // A write that arrives from an Active region within 2 s has only lagged, and is not stranded.
+    tokio::time::sleep_until(written + std::time::Duration::from_millis(2_500)).await;
     cluster.node(3).options.switch.set(false);
     answered(async || node.replication.fail_back("region-3", false).await).await;
     let repeated = answered(async || node.replication.fail_back("region-1", false).await).await;
