@@ -18,6 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh64::Xxh64;
 
+/// The sorted runs beyond which a write waits for compaction, as it does in a write stall. Every read searches all runs.
+const RUNS_MAX: usize = 32;
+
 /// What survives an engine's processes.
 #[derive(Clone)]
 pub struct EngineDisk {
@@ -141,6 +144,12 @@ impl SimEngine {
 
     fn work(&self) -> Result<(), StorageError> {
         let mut dice = self.dice.lock().expect("no holder panics");
+        let mut can_compact = true;
+        while can_compact && self.tree.backlog().1 > RUNS_MAX {
+            let step = self.tree.compact();
+            can_compact = matches!(step, Ok(true));
+            self.checked_in_background(step.map(drop))?;
+        }
         while dice.chance(self.work_permille) {
             let done = match dice.below(20) {
                 0..6 => self.tree.flush().map(drop),
@@ -154,17 +163,22 @@ impl SimEngine {
                 }
                 _ => self.check_view(),
             };
-            match done {
-                // There is room again when somebody needs it.
-                Err(StorageError::Full { .. }) => {}
-                // Tried again, until the tree takes nothing more.
-                Err(StorageError::Io { .. }) if self.files.disk.fails_syncs() => {
-                    self.has_failed.store(true, Ordering::Relaxed);
-                }
-                done => self.checked(done)?,
-            }
+            self.checked_in_background(done)?;
         }
         Ok(())
+    }
+
+    /// As [`SimEngine::checked`], for work that is retried later.
+    fn checked_in_background(&self, done: Result<(), StorageError>) -> Result<(), StorageError> {
+        match done {
+            // Space is freed when a write needs it.
+            Err(StorageError::Full { .. }) => Ok(()),
+            Err(StorageError::Io { .. }) if self.files.disk.fails_syncs() => {
+                self.has_failed.store(true, Ordering::Relaxed);
+                Ok(())
+            }
+            done => self.checked(done),
+        }
     }
 }
 
