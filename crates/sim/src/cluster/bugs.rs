@@ -42,7 +42,7 @@ enum Strong {
 const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Event::RouterCutOff];
 
 pub const BUGS: &[Bug] = &[
-    bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("convergence"),
+    bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("cursors"),
     bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
         .violating("convergence"),
     bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
@@ -91,7 +91,7 @@ pub const BUGS: &[Bug] = &[
         .on(COLD)
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])
-        .violating("indexes"),
+        .violating("cursors"),
     bug("only-initial-peers", Planted::OnlyInitialPeers, &[Event::AllNodesReplaced])
         .on_any_table()
         .violating("liveness"),

@@ -3,7 +3,7 @@
 //! - `evacuation`: when an evacuation succeeds, every Active region has the region's writes.
 //! - `stranded-writes`: a failback lists the writes that it brought from the region.
 
-use crate::cluster::faults::Partition;
+use crate::cluster::faults::{Partition, inject_at_links};
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{abort, return_all};
 use crate::cluster::operator::procedures::guest;
@@ -82,6 +82,9 @@ pub async fn run(world: Arc<World>) {
 
 async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>) {
     let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
+    if operator.dice.chance(400) {
+        build_backlog(operator, region).await;
+    }
     world.journal.event(Event::Evacuation, name);
     let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(700);
     let mut other = Session::new(&world, "abort");
@@ -110,6 +113,17 @@ async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>)
     }
     // A panic of the task is reported by the runtime.
     let _ = aborting.await;
+}
+
+/// Separates the region from another for a time. Otherwise its writes arrive before an evacuation has to wait for them.
+async fn build_backlog(operator: &mut Session, region: usize) {
+    let (world, mut dice) = (Arc::clone(&operator.world), operator.dice.fork(0));
+    let Some(host) = dice.pick(&world.hosts_of(region)) else { return };
+    rt::spawn(async move {
+        let Ok(_not_calm) = world.calm.try_read() else { return };
+        inject_at_links(&world, Event::RegionsSeparated, &host, &mut dice).await;
+    });
+    operator.pause(200, 800).await;
 }
 
 /// Checks the writes of the region to a table that no later write has superseded.

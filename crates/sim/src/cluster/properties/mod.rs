@@ -4,6 +4,7 @@ pub mod archive_cursors;
 pub mod cleanup;
 pub mod contents;
 pub mod convergence;
+pub mod cursors;
 pub mod health;
 pub mod monitor;
 pub mod routers;

@@ -3,6 +3,7 @@
 
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::archive_cursors::ArchiveCursors;
+use crate::cluster::properties::cursors::Cursors;
 use crate::cluster::properties::{rpo_limit, strong};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
@@ -32,7 +33,7 @@ struct Monitor {
 
 pub async fn run(world: Arc<World>) {
     let (mut monitor, mut majorities) = (Monitor::default(), strong::Majorities::default());
-    let mut archive_cursors = ArchiveCursors::default();
+    let (mut cursors, mut archive_cursors) = (Cursors::default(), ArchiveCursors::default());
     loop {
         rt::sleep(INTERVAL).await;
         for host in world.hosts() {
@@ -41,6 +42,7 @@ pub async fn run(world: Arc<World>) {
             monitor.sample_splits(&world, host.site, node.control.region_state());
             sample_closed_timestamps(&world, &node);
             sample_lost_regions(&world, &node);
+            cursors.check(&world, host.site, &node);
         }
         rpo_limit::check(&world);
         majorities.check(&world);

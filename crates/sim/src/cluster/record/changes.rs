@@ -10,12 +10,13 @@ use crate::cluster::plan::Site;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::unreplicated::{Exposure, Unreplicated};
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
-use meridian_model::{AttributeValue, KeyKind, KeySchema, item_of};
-use meridian_partition::record::{ParkedChange, Tombstone};
+use meridian_model::{AttributeValue, Item, KeyKind, KeySchema, item_of};
+use meridian_partition::record::{ParkedChange, Tombstone, decode_item_record};
 use meridian_partition::{ChangeRecord, PartitionSpec, layout};
 use meridian_storage::{Batch, Op};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use xxhash_rust::xxh64::xxh64;
 
@@ -29,6 +30,8 @@ pub struct Change {
     pub key: String,
     /// The attribute `v`; none for a delete.
     pub value: Option<u64>,
+    /// Whether the item has the key of the global index.
+    pub is_indexed: bool,
     pub version: Version,
     /// False if it was replicated from another region.
     pub is_local: bool,
@@ -46,6 +49,10 @@ struct Seen {
     records: BTreeMap<(Site, Vec<u8>), u64>,
     /// In the order in which they were first applied.
     tables: BTreeMap<TableId, Vec<Change>>,
+    /// The place in `tables` of each record of a change log.
+    logs: BTreeMap<(Site, PartitionId), BTreeMap<Position, usize>>,
+    /// The values of the items and index entries that each site has ever stored.
+    stored: BTreeSet<(Site, TableId, u64)>,
     closed: BTreeMap<(RegionId, PartitionId), Hlc>,
     parents: BTreeMap<(RegionId, PartitionId), PartitionId>,
     /// The versions of each partition's own writes, by their positions.
@@ -86,11 +93,16 @@ impl Changes {
         });
         let Some(table) = table else { return };
         let site = self.seen().shared.filter(|(id, _)| *id == table).map_or(site, |(_, one)| one);
-        let tombstones = layout::tombstone_key(table, &[]);
+        let (items, tombstones) = (layout::item_key(table, &[]), layout::tombstone_key(table, &[]));
         for op in &batch.ops {
             match op {
                 Op::Put(key, record) if key.first().copied() == tag => {
                     self.applied(site, table, key, record)
+                }
+                Op::Put(key, record) if key.starts_with(&items) => {
+                    let image = decode_item_record(record).ok().and_then(|state| state.image);
+                    let item = image.and_then(|image| item_of(&image).ok());
+                    self.seen().stored.extend(item.map(|item| (site, table, value_of(&item))));
                 }
                 Op::Put(key, record) if key.starts_with(&tombstones) => {
                     let mut seen = self.seen();
@@ -192,22 +204,20 @@ impl Changes {
             let written = seen.written.entry((record.origin.region, record.origin.partition));
             written.or_default().insert(record.position, change.version.hlc);
         }
-        if seen.bounded.contains(&table) {
-            seen.unreplicated.holds(site, Some(table), change.key.clone(), change.version);
-            if change.is_local {
-                seen.unreplicated.wrote(
-                    site,
-                    table,
-                    &lineage,
-                    (change.key.clone(), change.version),
-                );
-            }
+        seen.unreplicated.holds(site, Some(table), change.key.clone(), change.version);
+        if change.is_local && seen.bounded.contains(&table) {
+            seen.unreplicated.wrote(site, table, &lineage, (change.key.clone(), change.version));
         }
         let verb = if change.is_local { "writes" } else { "receives" };
         let entry =
             self.entry(site, format_args!("{verb} {:?} at {}", change.value, change.version));
         seen.histories.entry((table, change.key.clone())).or_default().push(entry);
-        seen.tables.entry(table).or_default().push(change);
+        let Seen { tables, logs, .. } = &mut *seen;
+        let changes = tables.entry(table).or_default();
+        if let Some(partition) = layout::partition_of(engine_key) {
+            logs.entry((site, partition)).or_default().insert(record.position, changes.len());
+        }
+        changes.push(change);
     }
 
     /// A child must keep the promises of its parent.
@@ -254,6 +264,28 @@ impl Changes {
         self.seen().tables.get(&table).cloned().unwrap_or_default()
     }
 
+    /// The changes at these positions of a partition's change log.
+    pub fn logged(
+        &self,
+        table: TableId,
+        log: (Site, PartitionId),
+        positions: RangeInclusive<Position>,
+    ) -> Vec<Change> {
+        let seen = self.seen();
+        let places = seen.logs.get(&log).into_iter().flat_map(|log| log.range(positions.clone()));
+        places.filter_map(|(_, place)| seen.tables.get(&table)?.get(*place).cloned()).collect()
+    }
+
+    /// Whether a site has ever held this version of an item, or a newer one.
+    pub fn has_held(&self, site: Site, table: TableId, key: &str, version: Version) -> bool {
+        self.seen().unreplicated.holders(table, key, version).any(|holder| holder == site)
+    }
+
+    /// Whether a table or an index has ever had an item with this value in a site.
+    pub fn has_stored(&self, site: Site, table: TableId, value: u64) -> bool {
+        self.seen().stored.contains(&(site, table, value))
+    }
+
     /// Whether a key was written in any table but this one.
     pub fn is_in_other_table(&self, key: &str, table: TableId) -> bool {
         let seen = self.seen();
@@ -284,13 +316,16 @@ fn key_of(encoded: &[u8]) -> String {
     }
 }
 
+fn value_of(item: &Item) -> u64 {
+    match item.get("v") {
+        Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
+        _ => 0,
+    }
+}
+
 fn change_of(site: Site, record: &ChangeRecord, now_ms: u64) -> Change {
     let item =
         record.new.as_ref().map(|image| item_of(image).expect("a replica writes valid items"));
-    let value = item.as_ref().map(|item| match item.get("v") {
-        Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
-        _ => 0,
-    });
     let expires_s = match item.as_ref().and_then(|item| item.get(EXPIRES)) {
         Some(AttributeValue::N(number)) => number.floor_u64(),
         _ => None,
@@ -298,7 +333,8 @@ fn change_of(site: Site, record: &ChangeRecord, now_ms: u64) -> Change {
     Change {
         site,
         key: key_of(&record.key),
-        value,
+        value: item.as_ref().map(value_of),
+        is_indexed: item.as_ref().is_some_and(|item| item.contains_key("g")),
         version: record.version,
         is_local: record.cause != Cause::Replicated,
         counts_from_ms: record.counts_from_ms(),

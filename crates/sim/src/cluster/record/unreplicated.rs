@@ -36,6 +36,21 @@ impl Unreplicated {
         *known = version.max(*known);
     }
 
+    /// The sites that have held this version of an item, or a newer one.
+    pub fn holders(
+        &self,
+        table: TableId,
+        key: &str,
+        version: Version,
+    ) -> impl Iterator<Item = Site> {
+        let held = [Some(table), None].map(|table| self.held.get(&(table, key.to_owned())));
+        held.into_iter()
+            .flatten()
+            .flatten()
+            .filter(move |(_, held)| **held >= version)
+            .map(|(site, _)| *site)
+    }
+
     /// A partition has committed a write of its own. `lineage` is that partition, followed by its ancestors.
     pub fn wrote(
         &mut self,
@@ -45,22 +60,19 @@ impl Unreplicated {
         write: (String, Version),
     ) {
         // A write is safe as well if a newer version of its item has superseded it elsewhere.
-        let is_elsewhere = |(key, version): &(String, Version)| {
-            let held = [Some(table), None].map(|table| self.held.get(&(table, key.clone())));
-            held.into_iter().flatten().flatten().any(|(at, held)| *at != site && held >= version)
-        };
         let (mut oldest, mut newest) = (write.clone(), write.clone());
         for partition in lineage {
-            let writes = self.writes.entry((site, *partition)).or_default();
-            writes.retain(|write| !is_elsewhere(write));
+            let mut writes = self.writes.remove(&(site, *partition)).unwrap_or_default();
+            writes.retain(|(key, version)| self.holders(table, key, *version).all(|at| at == site));
             // The reserved version of a transaction can follow greater ones.
-            for other in writes.iter() {
+            for other in &writes {
                 if other.1 < oldest.1 {
                     oldest = other.clone();
                 } else if other.1 > newest.1 {
                     newest = other.clone();
                 }
             }
+            self.writes.insert((site, *partition), writes);
         }
         self.writes.entry((site, lineage[0])).or_default().push(write);
         self.exposures.extend((oldest != newest).then_some(Exposure {

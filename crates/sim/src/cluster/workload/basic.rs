@@ -1,13 +1,14 @@
 //! The workloads whose tables have the items that `tables` describes.
 
 use super::client::{Client, Route};
+use super::registers::Registers;
 use super::stream::Consumer;
 use super::tables::{
     self, ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, ROAMING, SCRATCH, SESSIONS, STRONG,
 };
 use super::{
-    Checks, Workload, accounts, cold_items, counters, expiry, fixed, global, moves, registers,
-    results, vectors,
+    Checks, Workload, accounts, cold_items, counters, expiry, fixed, global, moves, results,
+    vectors,
 };
 use crate::cluster::operator::requests::{create_table, enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
@@ -187,11 +188,12 @@ async fn run_cold(world: Arc<World>) -> Checks {
 
 async fn run_registers(world: Arc<World>) -> Checks {
     rt::spawn(fixed::read(at_home(&world)));
-    let spawn = |number| rt::spawn(registers::run(at_home(&world), REGISTERS, number));
+    let registers = Registers::start(&world, REGISTERS);
+    let spawn = |number| rt::spawn(registers.clone().run(at_home(&world), number));
     let clients = (1..=3).map(spawn).collect();
     backups::plan::run(Arc::clone(&world)).await;
-    let history = results(clients).await.concat();
-    Box::pin(async move { registers::check(&world, at_home(&world), REGISTERS, history).await })
+    results(clients).await;
+    Box::pin(async move { registers.check(&world, at_home(&world)).await })
 }
 
 async fn run_accounts(world: Arc<World>) -> Checks {
@@ -210,11 +212,12 @@ async fn run_accounts(world: Arc<World>) -> Checks {
 async fn run_strong(world: Arc<World>) -> Checks {
     let (plan, client) = (&world.plan, |route| Client::new(&world, route));
     let table = plan.strong.expect("a plan with the table describes it");
-    let (mut writers, mut histories, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut writers, mut consumers) = (Vec::new(), Vec::new());
+    let registers = Registers::start(&world, STRONG);
     let mut operators = vec![rt::spawn(strong::run(Arc::clone(&world), table))];
     for (number, route) in (1..).zip(table.replicas().map(Route::Region).chain([Route::Router])) {
         writers.push(rt::spawn(global::write_items(client(route), STRONG)));
-        histories.push(rt::spawn(registers::run(client(route), STRONG, number)));
+        operators.push(rt::spawn(registers.clone().run(client(route), number)));
     }
     // The other regions lose their streams and archives with their replicas.
     for region in table.replicas().filter(|region| *region == plan.home || !table.changes_mode) {
@@ -228,10 +231,9 @@ async fn run_strong(world: Arc<World>) -> Checks {
         }
     }
     results(operators).await;
-    let (told, history) = (results(writers).await.concat(), results(histories).await.concat());
-    let consumers = results(consumers).await;
+    let (told, consumers) = (results(writers).await.concat(), results(consumers).await);
     Box::pin(async move {
-        registers::check(&world, at_home(&world), STRONG, history).await;
+        registers.check(&world, at_home(&world)).await;
         check_streams(&world, consumers).await;
         global::check(&world, &told);
     })

@@ -8,43 +8,113 @@ use meridian_checker::{self as checker, Call, Reply, SEARCH_STEPS_MAX, State, Ve
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 const KEYS: usize = 3;
 /// Calls that a violation shows before the one that cannot be explained.
 const CALLS_SHOWN: usize = 8;
+/// How often the history is checked while it grows, so that a run ends soon after a violation.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Calls with the numbers of their keys.
-pub type History = Vec<(usize, checker::Operation)>;
-
-/// Reads and writes registers. Each attempt is a call of its own, so it does not retry.
-pub async fn run(mut client: Client, table: &str, number: u32) -> History {
-    let (mut history, mut seen) = (History::new(), [None; KEYS]);
-    while client.think(300).await {
-        let (key, new) =
-            (client.dice.place(KEYS), Some(checker::Value(client.world.next_number())));
-        let call = match client.dice.below(10) {
-            0..4 => Call::Get,
-            4..6 => Call::Put(new),
-            6 => Call::Put(None),
-            _ => Call::PutIf { expected: seen[key], new },
-        };
-        let operation = perform(&mut client, number, (table, key), call).await;
-        match operation.reply {
-            Reply::Got(state) => seen[key] = state,
-            Reply::Done => seen[key] = operation.written().flatten(),
-            Reply::Refused(_) | Reply::Failed | Reply::Unknown => {}
-        }
-        history.push((key, operation));
-    }
-    history
+/// The registers of one table, and the calls of each in the order of their invocation.
+#[derive(Clone)]
+pub struct Registers {
+    table: &'static str,
+    calls: Arc<Mutex<[Vec<checker::Operation>; KEYS]>>,
 }
 
-async fn perform(
-    client: &mut Client,
-    number: u32,
-    (table, key): (&str, usize),
-    call: Call,
-) -> checker::Operation {
+impl Registers {
+    /// Checks the history until the load ends.
+    pub fn start(world: &Arc<World>, table: &'static str) -> Registers {
+        let registers = Registers { table, calls: Arc::default() };
+        let (world, checked) = (Arc::clone(world), registers.clone());
+        rt::spawn(async move {
+            while !*world.end_load.borrow() {
+                rt::sleep(CHECK_INTERVAL).await;
+                (0..KEYS).for_each(|key| checked.check_history(&world, key));
+            }
+        });
+        registers
+    }
+
+    fn calls(&self) -> MutexGuard<'_, [Vec<checker::Operation>; KEYS]> {
+        self.calls.lock().expect("no holder panics")
+    }
+
+    /// Reads and writes registers. Each attempt is a call of its own, so it does not retry.
+    pub async fn run(self, mut client: Client, number: u32) {
+        let mut seen = [None; KEYS];
+        while client.think(300).await {
+            let (key, new) =
+                (client.dice.place(KEYS), Some(checker::Value(client.world.next_number())));
+            let call = match client.dice.below(10) {
+                0..4 => Call::Get,
+                4..6 => Call::Put(new),
+                6 => Call::Put(None),
+                _ => Call::PutIf { expected: seen[key], new },
+            };
+            let operation = self.record(&mut client, number, key, call).await;
+            match operation.reply {
+                Reply::Got(state) => seen[key] = state,
+                Reply::Done => seen[key] = operation.written().flatten(),
+                Reply::Refused(_) | Reply::Failed | Reply::Unknown => {}
+            }
+        }
+    }
+
+    /// Performs a call, whose outcome is unknown to the history until it returns.
+    async fn record(
+        &self,
+        client: &mut Client,
+        number: u32,
+        key: usize,
+        call: Call,
+    ) -> checker::Operation {
+        let invoked = client.world.next_number();
+        let mut operation = checker::Operation {
+            client: number,
+            call,
+            reply: Reply::Unknown,
+            invoked,
+            completed: invoked,
+        };
+        let place = self.calls()[key].len();
+        self.calls()[key].push(operation);
+        operation.reply = perform(client, (self.table, key), call).await;
+        operation.completed = client.world.next_number();
+        self.calls()[key][place] = operation;
+        operation
+    }
+
+    /// Reads every register a last time, so that lost writes show, and checks the history.
+    pub async fn check(&self, world: &World, mut reader: Client) {
+        for key in 0..KEYS {
+            while !matches!(self.record(&mut reader, 0, key, Call::Get).await.reply, Reply::Got(_))
+            {
+                rt::sleep(reader.dice.millis(100, 300)).await;
+            }
+            self.check_history(world, key);
+        }
+    }
+
+    fn check_history(&self, world: &World, key: usize) {
+        let (calls, initial): (_, State) = (&self.calls()[key], None);
+        let detail = match checker::check_register(initial, calls, SEARCH_STEPS_MAX) {
+            Verdict::Linearizable => return,
+            Verdict::Undecided => "the search exceeded its budget".to_owned(),
+            Verdict::Violated(checker::Violation { operation: at }) => {
+                let last = &calls[at.saturating_sub(CALLS_SHOWN)..=at];
+                format!("the last of these calls has no explanation: {last:?}")
+            }
+        };
+        world
+            .journal
+            .violation("linearizable", format!("register r{key} of {}: {detail}", self.table));
+    }
+}
+
+async fn perform(client: &mut Client, (table, key): (&str, usize), call: Call) -> Reply {
     let name = format!("r{key}");
     let put = |new: checker::Value| json!({"TableName": table, "Item": tables::item(&name, new.0)});
     let (operation, mut body) = match call {
@@ -68,13 +138,12 @@ async fn perform(
         }
         Call::Get | Call::Put(_) => {}
     }
-    let invoked = client.world.next_number();
     let result = client.attempt(operation, &body).await;
     let journal = &client.world.journal;
     if result.is_ok() && !client.is_at_home() {
         journal.count(Event::StrongRequestServedAway);
     }
-    let reply = match &result {
+    match &result {
         Ok(response) if call == Call::Get => {
             Reply::Got(value_of(&response["Item"]).map(checker::Value))
         }
@@ -94,40 +163,5 @@ async fn perform(
             client.expect_no_rejection("a request for a register", &result);
             Reply::Failed
         }
-    };
-    checker::Operation {
-        client: number,
-        call,
-        reply,
-        invoked,
-        completed: client.world.next_number(),
-    }
-}
-
-/// Reads every register a last time, so that lost writes show, and checks the history.
-pub async fn check(world: &World, mut reader: Client, table: &str, history: History) {
-    for key in 0..KEYS {
-        let mut calls: Vec<_> =
-            history.iter().filter(|(of, _)| *of == key).map(|(_, c)| *c).collect();
-        loop {
-            let read = perform(&mut reader, 0, (table, key), Call::Get).await;
-            if matches!(read.reply, Reply::Got(_)) {
-                break calls.push(read);
-            }
-            rt::sleep(reader.dice.millis(100, 300)).await;
-        }
-        calls.sort_by_key(|call| call.invoked);
-        let initial: State = None;
-        let detail = match checker::check_register(initial, &calls, SEARCH_STEPS_MAX) {
-            Verdict::Linearizable => continue,
-            Verdict::Undecided => "the search exceeded its budget".to_owned(),
-            Verdict::Violated(checker::Violation { operation: at }) => {
-                format!(
-                    "the last of these calls has no explanation: {:?}",
-                    &calls[at.saturating_sub(CALLS_SHOWN)..=at]
-                )
-            }
-        };
-        world.journal.violation("linearizable", format!("register r{key} of {table}: {detail}"));
     }
 }
