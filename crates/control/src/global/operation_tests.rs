@@ -1,10 +1,12 @@
 //! The records of operations on region "a": who may advance them, and what ends them.
 
 use super::operations::*;
+use super::settings_copies::SettingsCommand;
 use super::tests::{Cluster, upsert};
 use super::{Command, Completion, Refusal, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::region::tests::definition;
+use crate::regional_settings::{MissingSetting, RegionalSettings};
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,5 +150,27 @@ fn the_tables_of_a_removed_region_are_remembered_until_a_rebuild_completes() {
         cluster.done(begin(rebuild(), FIRST));
         cluster.done(end(FIRST, outcome));
         assert_eq!(retire(&mut cluster), saved);
+    }
+}
+
+#[test]
+fn a_rebuilt_region_that_never_copied_its_settings_lacks_the_policy_that_another_has() {
+    use MissingSetting::{Policy, Unknown};
+    for (policy, missing) in [(None, vec![Unknown]), (Some("{}".into()), vec![Policy, Unknown])] {
+        let mut cluster = cluster();
+        let settings = RegionalSettings { name: "t".into(), policy, ..Default::default() };
+        cluster.done(Command::Settings(SettingsCommand::Copy {
+            region: cluster.state.regions()["b"].id,
+            applied: 1,
+            tables: [(TableId(1), Some(settings))].into(),
+            is_complete: true,
+            at_ms: 1,
+        }));
+        cluster.moved("a", RegionStatus::Lost).unwrap();
+        let expected_epoch = cluster.state.regions()["a"].epoch;
+        cluster.done(Command::RetireRegion { region: "a".into(), expected_epoch, at_ms: 9 });
+        cluster.done(begin(rebuild(), FIRST));
+        let inherited = cluster.state.inherited_settings("t", TableId(1), "a").unwrap();
+        assert_eq!(Vec::from_iter(inherited.missing), missing);
     }
 }

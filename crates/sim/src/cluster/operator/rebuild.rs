@@ -16,7 +16,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::ITEMS;
 use meridian_admin::backend::{AdminCall, AdminError};
-use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
+use meridian_admin::types::{Fill, RegionAdded, ReplicaState, WaiveRequest};
 use meridian_base::NodeId;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
@@ -116,6 +116,23 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     routers::await_return(operator, region).await;
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
+    if !world.plan.feature_level.allows(Feature::Succession) {
+        waive_missing_policies(operator, region).await;
+    }
+}
+
+/// A region that was lost before the upgrade was finalized has not copied its settings. If it is rebuilt afterwards, its
+/// replicas of tables that have a policy elsewhere serve nothing until the operator acts.
+async fn waive_missing_policies(operator: &mut Session, region: usize) {
+    let state = operator.world.region_state(region).expect("a redundant region has running nodes");
+    for table in state.tables().values().filter(|table| table.own.lacks_policy()) {
+        let waive = AdminCall::TableWaive(WaiveRequest { table: table.name.clone() });
+        while let Err(why) = operator.call(|host| host.site.region == region, waive.clone()).await
+            && !matches!(why.error, Some(AdminError::TableNotFound(_)))
+        {
+            operator.wait(why).await;
+        }
+    }
 }
 
 /// A table that was left with one replica has kept its limit for the next one.
