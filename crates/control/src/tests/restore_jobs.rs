@@ -71,6 +71,17 @@ fn a_cancelled_rebuild_keeps_only_complete_tables_and_creates_no_more() {
 }
 
 #[test]
+fn a_restore_fails_if_its_table_is_dropped() {
+    let mut region = Region::with_nodes(3);
+    region.done(start(1, &plan(RestorePurpose::Restore, &["a"]), 5));
+    region.done(restore(1, "a"));
+    region.done(Command::DropRestoring { table: region.state.tables()["a"].id });
+    region.done(job(1, FINISH));
+    let failed = Outcome::Failed("table a was deleted meanwhile".into());
+    assert_eq!(region.state.restore_job(1).unwrap().ended, Some((9, failed)));
+}
+
+#[test]
 fn a_repeated_rebuild_keeps_its_time_and_takes_over_unreported_and_incomplete_tables() {
     for (is_reported, inherited) in [(false, vec!["a", "b"]), (true, vec!["b"])] {
         let (mut region, plan) = (Region::with_nodes(3), plan(Rebuild, &["a", "b", "c"]));

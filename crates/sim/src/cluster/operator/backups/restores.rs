@@ -172,15 +172,18 @@ impl Archivist {
         let is_active = job.tables.iter().all(|table| table.status == Some(TableState::Active));
         let journal = &self.world.journal;
         let restore = format!("restore/{}/{name}", REGIONS[self.world.plan.home]);
+        // Cancelling the restore of a table that exists deletes the table, and the job fails for that reason.
+        let is_deleted = job.tables.iter().all(|table| {
+            table.at.is_some() && matches!(table.status, None | Some(TableState::Deleting))
+        });
+        let was_cancelled = is_deleted && self.world.was_cancellation_requested(&restore);
         match job.state {
             OperationState::Completed if is_active || purpose == RestorePurpose::Verify => {
                 journal.count(Event::RestoreJobCompleted);
             }
             OperationState::Failed if may_fail => journal.count(Event::DamageReported),
             OperationState::Cancelled => return None,
-            OperationState::Failed if self.world.was_cancellation_requested(&restore) => {
-                return None;
-            }
+            OperationState::Failed if was_cancelled => return None,
             _ => journal.violation("restore", format!("{start:?} ends as {job:?}")),
         }
         Some(job)
