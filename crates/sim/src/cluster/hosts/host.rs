@@ -65,7 +65,7 @@ pub struct Host {
     pub site: Site,
     pub clock: Arc<SimClock>,
     pub disk_faults: Arc<DiskFaults>,
-    seeds: Vec<NodeId>,
+    seeds: Mutex<Vec<NodeId>>,
     surroundings: Arc<Surroundings>,
     state: Mutex<State>,
 }
@@ -92,7 +92,13 @@ impl Host {
             is_paused: false,
             dice,
         });
+        let seeds = Mutex::new(seeds);
         Host { id, site, clock, disk_faults: Arc::default(), seeds, surroundings, state }
+    }
+
+    /// The seeds of the processes that start from now on.
+    pub fn seeds(&self) -> MutexGuard<'_, Vec<NodeId>> {
+        self.seeds.lock().expect("no holder panics")
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -257,7 +263,7 @@ impl Host {
             region: self.site.to_string(),
             zone: plan.zone(self.id),
             addresses: addresses_of(self.id),
-            seeds: self.seeds.iter().map(|seed| address_of(*seed).to_string()).collect(),
+            seeds: self.seeds().iter().map(|seed| address_of(*seed).to_string()).collect(),
             resolver: Arc::new(|_| Ok(Vec::new())),
             auto_join: plan.auto_join,
             read_leases: plan.has_read_leases(self.id),

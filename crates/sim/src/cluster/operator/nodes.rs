@@ -41,6 +41,7 @@ pub async fn run(world: Arc<World>) {
             Event::DiskRolledBack => roll_back(&mut operator, &host).await,
             Event::DiskEmptied if world.plan.auto_join => {
                 world.journal.event(action, format_args!("node {}", host.id));
+                ensure_running_seed(&world, &host);
                 host.swap_disks(Disks::empty());
             }
             Event::AllNodesReplaced => replace_all(&mut operator, host.site.region).await,
@@ -48,6 +49,14 @@ pub async fn run(world: Arc<World>) {
         }
         operator.await_redundancy().await;
         world.hosts().iter().for_each(|host| host.disk_faults.has_lost_log.store(false, Relaxed));
+    }
+}
+
+/// An empty node finds its cluster only through its seeds, so `docs/operations/lost-node.md` requires one that runs.
+fn ensure_running_seed(world: &World, host: &Host) {
+    let (others, mut seeds) = (world.hosts_where(|other| other.id != host.id), host.seeds());
+    if !others.iter().any(|other| seeds.contains(&other.id)) {
+        seeds.extend(others.iter().filter(|other| other.site == host.site).map(|other| other.id));
     }
 }
 
