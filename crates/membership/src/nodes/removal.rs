@@ -24,6 +24,10 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+fn cancelled(node: NodeId) -> AdminError {
+    AdminError::Refused(format!("the removal of node {node} was cancelled"))
+}
+
 impl Membership {
     /// Starts moving the replicas off a node.
     pub async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
@@ -157,11 +161,7 @@ impl Membership {
         loop {
             let obstacle = match self.advance_lifecycle(node, lifecycle).await {
                 Ok(next) if next.intent == Intent::Removed => return Ok(()),
-                Ok(next) if next.intent != Intent::Removing => {
-                    return Err(AdminError::Refused(format!(
-                        "the removal of node {node} was cancelled"
-                    )));
-                }
+                Ok(next) if next.intent != Intent::Removing => return Err(cancelled(node)),
                 Ok(_) => {
                     format!("node {node} still holds {}", self.holds(node).unwrap_or_default())
                 }
@@ -189,7 +189,11 @@ impl Membership {
             return Err(error);
         }
         let deadline = rt::now() + DRAIN_TIMEOUT;
-        while let Some(holds) = self.holds(node) {
+        loop {
+            if self.is_drain_cancelled(node).await? {
+                return Err(cancelled(node));
+            }
+            let Some(holds) = self.holds(node) else { return Ok(()) };
             if rt::now() < deadline {
                 rt::sleep(POLL_INTERVAL).await;
                 continue;
@@ -202,7 +206,13 @@ impl Membership {
             text.push_str(": drain it and wait, or remove it at once with --force");
             return Err(AdminError::Unavailable(text));
         }
-        Ok(())
+    }
+
+    /// A replica that has not applied the drain yet also shows the node as Active, so that state is confirmed.
+    async fn is_drain_cancelled(&self, node: NodeId) -> Result<bool, AdminError> {
+        let state = self.control.region_state().nodes().get(&node).map(|known| known.state);
+        Ok(state == Some(NodeState::Active)
+            && self.confirmed_node(node).await?.state == NodeState::Active)
     }
 
     /// The current record of a node of this region.
