@@ -25,14 +25,11 @@ pub async fn swap(
     first: &str,
     second: &str,
 ) -> Result<CommandResult, AdminError> {
+    let state = node.await_region_quorum().await?;
     if !node.control.global_state().has_succession() {
         let swap = Command::SwapTables { first: first.to_owned(), second: second.to_owned() };
         return node.control.region(&swap).await.map_err(unavailable);
     }
-    let state = node
-        .region_as_of_now()
-        .await
-        .ok_or_else(|| unavailable("the region group has no quorum"))?;
     if let Err(refusal) = state.check_swap(first, second) {
         return Ok(Err(refusal));
     }
@@ -110,8 +107,15 @@ async fn retain_changes(
     let for_kinesis = (old.live_kinesis().is_some() && new.live_kinesis().is_none())
         .then_some(StreamView::NewAndOldImages);
     let view = for_triggers.or(for_kinesis).filter(|_| new.definition.stream.is_none());
+    let not_retained = || {
+        unavailable(format!(
+            "nothing was swapped, because table {successor} does not retain its changes yet; repeat the command"
+        ))
+    };
     if let Some(view) = view {
-        refused(node.control.region(&set_stream(node, new, Setting::Set(view))).await)?;
+        // In a state that lacks the stream, no partition would seem to be waiting for it.
+        let enabled = node.control.region_visibly(&set_stream(node, new, Setting::Set(view))).await;
+        refused(Ok(enabled.map_err(|_| not_retained())?))?;
     }
     let mut states = node.control.watch_region();
     let is_ready = |state: &RegionState| {
@@ -121,7 +125,7 @@ async fn retain_changes(
         rt::timeout(RETENTION_TIMEOUT, states.wait_for(|it| is_ready(it))).await,
         Ok(Ok(_))
     );
-    is_retained.then_some((view.is_some() && for_triggers.is_none()).then_some(new.id)).ok_or_else(|| {
-        unavailable(format!("nothing was swapped, because table {successor} does not retain its changes yet; repeat the command"))
-    })
+    is_retained
+        .then_some((view.is_some() && for_triggers.is_none()).then_some(new.id))
+        .ok_or_else(not_retained)
 }

@@ -200,7 +200,7 @@ impl Backend for Node {
         if !own.is_empty() {
             let name = name.to_owned();
             let update = Command::UpdateTable { name, settings: Box::new(own), at_ms };
-            self.change(&self.only_for(&table, update)).await?;
+            self.change_visibly(&self.only_for(&table, update)).await?;
         }
         if let Some(shared) = shared {
             self.change_definition_globally(name, &shared).await?;
@@ -215,7 +215,7 @@ impl Backend for Node {
         change: LocalChange,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         let at_ms = self.options.clock.now_ms();
-        self.change(&Command::ChangeOwn { name: name.to_owned(), change, at_ms }).await?;
+        self.change_visibly(&Command::ChangeOwn { name: name.to_owned(), change, at_ms }).await?;
         self.record(name)
     }
 
@@ -332,7 +332,7 @@ impl Backend for Node {
             at_ms,
             received_ms,
         });
-        let Done::Backup(id) = self.change(&command).await? else {
+        let Done::Backup(id) = self.change_visibly(&command).await? else {
             return Err(ChangeError::Backend(BackendError::Internal));
         };
         // What is written after the answer is not in it, unless a leader is lost meanwhile.

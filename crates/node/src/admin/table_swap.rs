@@ -2,7 +2,8 @@
 
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Swapped, TableName};
-use meridian_control::region::Refusal;
+use meridian_base::TableId;
+use meridian_control::region::{Done, Refusal};
 use meridian_replica::context::NodeContext;
 
 /// Two tables change their names.
@@ -23,14 +24,18 @@ pub(crate) async fn table_swap(
         Refusal::Replicated => replicated(),
         refusal => AdminError::Refused(refusal.to_string()),
     };
-    done.map_err(why)?;
+    let done = done.map_err(why)?;
     let state = node.control.region_state();
-    let id = |name: &str| state.tables().get(name).map(|table| table.id.0);
-    Ok(Swapped {
-        tables: [first, second]
-            .map(|name| TableName { table: name.to_owned(), id: id(name) })
-            .into(),
-    })
+    let mut ids = [first, second].map(|name| state.tables().get(name).map(|table| table.id));
+    // The result names the table that has lost the first name. A stalled replica still shows it there.
+    if ids[0].is_some_and(|id| done == Done::Table(id)) {
+        ids.reverse();
+    }
+    let named = |(name, id): (&str, Option<TableId>)| TableName {
+        table: name.to_owned(),
+        id: id.map(|id| id.0),
+    };
+    Ok(Swapped { tables: [first, second].into_iter().zip(ids).map(named).collect() })
 }
 
 fn replicated() -> AdminError {

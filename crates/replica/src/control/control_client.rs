@@ -131,17 +131,34 @@ impl ControlClient {
         self.global.clone()
     }
 
-    /// Proposes to the region group.
+    /// Proposes to the region group. If this node's replica is stalled, its catalog may not show the change yet.
     #[boxed]
     pub async fn region(
         &self,
         command: &region::Command,
     ) -> Result<region::CommandResult, ControlError> {
         let (index, answer) = self.propose(GroupId::Region, command.encode()).await?;
+        self.await_catalog(index).await;
+        read_answer(&answer)
+    }
+
+    /// The same for a caller that reads the change back. One that the catalog does not show in time has an unknown outcome.
+    #[boxed]
+    pub async fn region_visibly(
+        &self,
+        command: &region::Command,
+    ) -> Result<region::CommandResult, ControlError> {
+        let (index, answer) = self.propose(GroupId::Region, command.encode()).await?;
+        let is_visible = self.await_catalog(index).await;
+        let result: region::CommandResult = read_answer(&answer)?;
+        if is_visible || result.is_err() { Ok(result) } else { Err(ControlError::Unknown) }
+    }
+
+    /// Returns whether this node's catalog has reached a log index in time.
+    async fn await_catalog(&self, index: LogIndex) -> bool {
         let mut catalog = self.catalog.clone();
         let shown = catalog.wait_for(|catalog| catalog.applied() >= index);
-        let _ = rt::timeout(CATCH_UP_TIMEOUT, shown).await;
-        read_answer(&answer)
+        matches!(rt::timeout(CATCH_UP_TIMEOUT, shown).await, Ok(Ok(_)))
     }
 
     /// Proposes to the region group as its leader in a term; not applied when there is a later one.

@@ -87,7 +87,7 @@ impl NodeContext {
                 }
                 None => self.as_successor(&self.control.global_state(), (name, None), command),
             };
-            match self.control.region(&command).await.map_err(control_error)? {
+            match self.control.region_visibly(&command).await.map_err(control_error)? {
                 Err(Refusal::StalePlacement) => {}
                 done => return Ok(done),
             }
@@ -151,6 +151,11 @@ impl NodeContext {
 
     pub async fn change(&self, command: &Command) -> Result<Done, ChangeError> {
         Ok(self.control.region(command).await.map_err(control_error)??)
+    }
+
+    /// As [`Self::change`], but succeeds only once this node's catalog shows the change.
+    pub async fn change_visibly(&self, command: &Command) -> Result<Done, ChangeError> {
+        Ok(self.control.region_visibly(command).await.map_err(control_error)??)
     }
 
     pub async fn change_globally(&self, command: &GlobalCommand) -> Result<(), ChangeError> {

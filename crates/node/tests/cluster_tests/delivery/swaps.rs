@@ -3,7 +3,10 @@
 use super::{create, receives, shows, streaming_region, write};
 use crate::cluster_tests::harness::handler::STREAMS;
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{change, definition, eventually, write_with_retries};
+use crate::cluster_tests::harness::stalled_replica::StalledReplica;
+use crate::cluster_tests::harness::testing::{
+    answered, change, definition, eventually, write_with_retries,
+};
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
@@ -22,10 +25,13 @@ async fn create_successor(node: &Node, stream: Option<StreamView>) {
     eventually("it serves", async || node.table("restored").is_some_and(|it| it.serves())).await;
 }
 
+fn swap_call() -> AdminCall {
+    AdminCall::TableSwap { first: "t".into(), second: "restored".into() }
+}
+
 async fn swap(node: &Node) {
     let before = node.table("t").unwrap().id;
-    let swap = AdminCall::TableSwap { first: "t".into(), second: "restored".into() };
-    change(async || node.call(swap.clone()).await, || node.table("t").unwrap().id != before).await;
+    change(async || node.call(swap_call()).await, || node.table("t").unwrap().id != before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,5 +96,47 @@ async fn a_trigger_without_a_stream_follows_a_swap_and_skips_the_earlier_writes(
     swap(node).await;
     write(node, "a").await;
     receives(&region.handlers.main, "a").await;
+    region.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_applied_its_swap_reports_the_new_names() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    create_successor(region.node(1), None).await;
+    let replica = StalledReplica::install(&mut region).await;
+    let ids = || ["t", "restored"].map(|name| replica.node.table(name).unwrap().id.0);
+    let (before, report) = answered(async || {
+        replica.stall_at("Swap").await;
+        let before = ids();
+        replica.node.call(swap_call()).await.map(|report| (before, report))
+    })
+    .await;
+    assert_eq!(ids(), before, "the replica has not stalled");
+    let expected = json!([{"table": "t", "id": before[1]}, {"table": "restored", "id": before[0]}]);
+    assert_eq!(report["tables"], expected);
+    replica.resume().await;
+    region.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_see_the_stream_of_the_successor_swaps_nothing() {
+    let mut region = streaming_region().await;
+    create(region.node(1), json!({})).await.unwrap();
+    create_successor(region.node(1), None).await;
+    let replica = StalledReplica::install(&mut region).await;
+    let (node, before) = (&replica.node, region.node(1).table("t").unwrap().id);
+    eventually("it knows the trigger", async || {
+        node.call(AdminCall::Triggers).await.unwrap().to_string().contains("main")
+    })
+    .await;
+    replica.stall_at("UpdateTable").await;
+    let result = answered(async || match node.call(swap_call()).await {
+        Err(error) if !replica.is_stalled() => Err(error),
+        result => Ok(result),
+    })
+    .await;
+    assert!(result.is_err(), "{result:?}");
+    replica.resume().await;
+    assert_eq!(node.table("t").unwrap().id, before);
     region.stop().await;
 }

@@ -7,4 +7,5 @@ pub(crate) mod handler;
 pub(crate) mod hung_disk;
 pub(crate) mod region;
 pub(crate) mod stale_routing;
+pub(crate) mod stalled_replica;
 pub(crate) mod testing;

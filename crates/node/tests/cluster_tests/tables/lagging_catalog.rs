@@ -3,11 +3,12 @@
 use crate::cluster_tests::harness::accounts::{key, send_to};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::stale_routing::routing_by;
+use crate::cluster_tests::harness::stalled_replica::StalledReplica;
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_admin::fault::{Fault, FaultKind, Target};
-use meridian_api::backend::Backend;
+use meridian_api::backend::{Backend, BackendError, ChangeError};
 use meridian_base::{GroupId, PartitionId, TableId};
-use meridian_control::region::LocalChange;
+use meridian_control::region::{LocalChange, TableSettings};
 use meridian_node::backend::CATALOG_TIMEOUT;
 use meridian_partition::transact::{Transact, TransactId};
 use meridian_replica::messages::items::ItemRequest;
@@ -70,4 +71,27 @@ async fn recovery_does_not_take_a_new_table_for_a_deleted_one() {
     .await;
     drop(lagging);
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_that_its_node_has_not_applied_is_neither_denied_nor_described_as_before() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let replica = StalledReplica::install(&mut region).await;
+    let (node, table) = (&replica.node, replica.node.table("t").unwrap());
+    let protection = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
+    let tags = LocalChange::Tag([("team".to_owned(), "shop".to_owned())].into());
+    replica.stall_at("").await;
+    let results = tokio::join!(
+        node.create_table("new", definition(), Vec::new()),
+        node.update_table("t", protection),
+        node.change_own("t", tags),
+        node.create_backup(&table, "backup"),
+    );
+    for error in [results.0.err(), results.1.err(), results.2.err(), results.3.err()] {
+        let is_unavailable =
+            matches!(error, Some(ChangeError::Backend(BackendError::Unavailable { .. })));
+        assert!(is_unavailable, "{error:?}");
+    }
+    replica.resume().await;
+    region.stop().await;
 }
