@@ -95,6 +95,8 @@ pub enum Elsewhere {
     NothingNewer,
     /// A newer closed timestamp: another node hears it now, or it sends again what was heard before.
     Newer,
+    /// A closed timestamp from after it was last heard here, so another node hears it now.
+    Moved,
     /// It has fallen asleep since.
     Asleep,
 }
@@ -352,7 +354,7 @@ impl ReplicationProgress {
                 Elsewhere::Gone => false,
                 Elsewhere::NothingNewer => true,
                 Elsewhere::Newer if origin.has_backlog => silent < BACKLOG_MOVED_AFTER,
-                Elsewhere::Newer | Elsewhere::Asleep => silent < MOVED_AFTER,
+                Elsewhere::Newer | Elsewhere::Moved | Elsewhere::Asleep => silent < MOVED_AFTER,
             }
         });
     }
@@ -551,6 +553,7 @@ mod tests {
             ([9_000, 9_000], 90, Elsewhere::Newer, true),
             ([9_000, 9_000], 301, Elsewhere::Newer, false),
             ([9_000, 9_000], 301, Elsewhere::NothingNewer, true),
+            ([9_000, 9_000], 3, Elsewhere::Moved, false),
             ([9_000, 9_000], 3, Elsewhere::Asleep, false),
             ([9_000, 9_000], 0, Elsewhere::Gone, false),
         ] {

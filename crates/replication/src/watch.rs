@@ -254,8 +254,15 @@ fn elsewhere(
     } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
         Elsewhere::Asleep
     } else {
-        Elsewhere::Newer
+        newer(newest(node, others, heard), heard.silent, node.options.clock.now_ms())
     }
+}
+
+/// Interprets a closed timestamp that is newer than the one that this node heard `silent` ago. A former receiver must
+/// forget the partition: it sees only the stored timestamp, and would overstate the lag by the interval between saves.
+fn newer(closed: Hlc, silent: Duration, now_ms: u64) -> Elsewhere {
+    let age_ms = now_ms.saturating_add(CLOCK_AHEAD_MS_MAX).saturating_sub(closed.ms());
+    if Duration::from_millis(age_ms) < silent { Elsewhere::Moved } else { Elsewhere::Newer }
 }
 
 /// Whether a descendant of an origin partition has been heard by a replica here, or in a roster.
@@ -343,5 +350,18 @@ fn show_lag(node: &Replication, others: &OtherReceivers, shown: &mut Shown) {
         if let Some(gauge) = shown.get(&id) {
             gauge.set(lag_ms.map_or(f64::NAN, |ms| ms as f64));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timestamp_from_after_the_last_batch_proves_that_another_node_receives() {
+        let newer = |closed_ms| newer(Hlc::from_ms(closed_ms), Duration::from_secs(10), 100_000);
+        assert!(matches!(newer(95_000), Elsewhere::Moved));
+        assert!(matches!(newer(80_000), Elsewhere::Newer), "a backlog may be sent again");
+        assert!(matches!(newer(90_000 + CLOCK_AHEAD_MS_MAX), Elsewhere::Newer));
     }
 }
