@@ -6,7 +6,8 @@
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A request that a node asks the router to hold had no effect, and is resent until its deadline.
 //! - A pinned request reaches no other region than its own.
-//! - If a region other than the current one lacks the table, the request returns to the current one.
+//! - If a region other than the current one lacks the table, the request returns to the current one, and never
+//!   goes to that region again.
 //! - During a hold, only eventually consistent reads reach the region that has taken over.
 
 pub(super) mod resend;
@@ -47,7 +48,7 @@ pub(super) enum NoAnswer {
     NotSent,
     /// It may have been received.
     Unknown,
-    /// It changed nothing, because it names a table that exists only in an unavailable region.
+    /// It changed nothing, because it names a table that may exist, and that no available region is known to have.
     Table(TableUnavailable),
     /// It is not signed for a region that is in service, or its stream or table is in an unreachable one.
     Region(ApiError),
@@ -93,6 +94,9 @@ pub(super) async fn forward(
         Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
         None => head.headers.remove(&LEADER),
     };
+    if operation == Some(Operation::CreateTable) && chosen == Route::Current {
+        tables::await_checks(shared, Duration::ZERO, deadline).await.map_err(NoAnswer::Table)?;
+    }
     loop {
         let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
         let is_redirected = redirect.is_some();
@@ -159,7 +163,8 @@ pub(super) async fn forward(
         }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
             Attempt::Answer(answer) if !is_redirected && is_redirect(&answer) => {
-                redirect = table_routes::redirect(shared, head, &answer);
+                redirect = table_routes::redirect(shared, head, &answer)
+                    .filter(|detour| !lacking.contains(&detour.region));
                 if redirect.is_none() || Instant::now() >= deadline {
                     return Ok((region, answer));
                 }
@@ -201,13 +206,9 @@ pub(super) async fn forward(
                     learn_leader(shared, region, request, hint);
                 }
                 tables::record(shared, region, operation, &body, answer.status());
-                match tables::check_response(
-                    shared,
-                    (region, &lacking),
-                    guarded,
-                    &body,
-                    &mut answer,
-                ) {
+                let request = (operation.filter(|_| chosen == Route::Current), &body[..], deadline);
+                match tables::check_response(shared, (region, &lacking), request, &mut answer).await
+                {
                     Ok(()) => return Ok((region, answer)),
                     Err(elsewhere) => home = Some(home_of(elsewhere)?),
                 }

@@ -105,6 +105,7 @@ struct Shared {
     /// Prompts a decision without waiting for the next regular one.
     records_read: Notify,
     tables: Mutex<Inventory>,
+    table_checks: tables::Checks,
     table_routes: Mutex<table_routes::TableRoutes>,
     /// One for each region.
     leaders: Vec<RwLock<Leaders>>,
@@ -163,6 +164,7 @@ impl Shared {
             notices_changed: Notify::new(),
             records_read: Notify::new(),
             tables: Mutex::new(tables),
+            table_checks: tables::Checks::default(),
             table_routes: Mutex::default(),
             leaders: config.regions.iter().map(|_| RwLock::default()).collect(),
             saving: Mutex::default(),

@@ -306,6 +306,12 @@ impl RegionSelector {
         !self.is_silent(at, now) && !self.has_crashed(at)
     }
 
+    /// Since when a healthy region has been responding. Zero before its first response.
+    pub fn healthy_since(&self, at: usize, now: Duration) -> Option<Duration> {
+        let since = self.regions.get(at)?.healthy_since.unwrap_or_default();
+        self.is_healthy(at, now).then_some(since)
+    }
+
     fn has_crashed(&self, at: usize) -> bool {
         self.regions.get(at).is_some_and(|region| region.has_crashed)
     }

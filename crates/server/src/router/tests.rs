@@ -7,6 +7,7 @@ mod leaders;
 mod owners;
 mod regional;
 mod resend;
+mod stale_tables;
 mod table_routes;
 mod unavailable_tables;
 
@@ -50,6 +51,8 @@ struct Script {
     expires: std::sync::atomic::AtomicBool,
     records: Mutex<Value>,
     tables: Mutex<Value>,
+    /// Calls of `/admin/tables` wait while it is true.
+    withholds_list: watch::Sender<bool>,
     /// Serves every operation, as a node that has all tables.
     has_tables: std::sync::atomic::AtomicBool,
     /// The header of its responses to probes.
@@ -79,6 +82,7 @@ impl Answer for Script {
             }
             "/admin/tables" => {
                 self.lists.fetch_add(1, Ordering::SeqCst);
+                drop(self.withholds_list.subscribe().wait_for(|it| !it).await);
                 return json(StatusCode::OK, &self.tables.lock().unwrap());
             }
             "/health/ready" => {

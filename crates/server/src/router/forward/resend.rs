@@ -11,6 +11,7 @@
 
 use super::{Attempt, NoAnswer, Route, Shared, attempt};
 use crate::http::RESEND_TO;
+use crate::router::tables::is_not_found;
 use bytes::Bytes;
 use http::Response;
 use http::request::Parts;
@@ -21,7 +22,8 @@ pub(in crate::router) fn counter() -> Counter {
     metrics::counter!("meridian_router_resends_total")
 }
 
-/// Takes the position of a region and its response. Returns those of the last region that responded.
+/// Takes the position of a region and its response. Returns those of the last region that responded and has the
+/// request's tables.
 pub(super) async fn elsewhere(
     shared: &Shared,
     (mut region, mut response): (usize, Response<Bytes>),
@@ -40,8 +42,11 @@ pub(super) async fn elsewhere(
         match attempt(shared, &node, route, head, body.clone(), (false, deadline)).await {
             Attempt::Answer(next) => {
                 counter().increment(1);
-                (region, response) = (node.region, next);
-                refused.push(region);
+                refused.push(node.region);
+                // The list can name a region whose replica has just been removed.
+                if !is_not_found(&next) {
+                    (region, response) = (node.region, next);
+                }
             }
             Attempt::NotSent => tried.push(node),
             Attempt::Silent => return Err(NoAnswer::Unknown),

@@ -25,10 +25,17 @@ pub(in crate::router) struct Inventory {
 #[derive(Debug, Default)]
 struct Tables {
     names: BTreeSet<String>,
-    /// From the last list. The replicas of a global table have the same id.
-    ids: BTreeMap<String, u64>,
+    /// From the last list, and none before the first. The state file has only the names.
+    details: Option<BTreeMap<String, Details>>,
     /// Tables that were created (true) or deleted through this router, and when. They override older lists.
     recent: BTreeMap<String, (bool, Duration)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Details {
+    /// The replicas of a global table have the same id.
+    pub(super) id: u64,
+    pub(super) is_creating: bool,
 }
 
 impl Inventory {
@@ -49,14 +56,23 @@ impl Inventory {
         self.has_others.get_mut().clear();
     }
 
-    pub(super) fn identified(&mut self, region: usize, ids: BTreeMap<String, u64>) {
-        self.regions.entry(region).or_default().ids = ids;
+    pub(super) fn described(&mut self, region: usize, details: BTreeMap<String, Details>) {
+        self.regions.entry(region).or_default().details = Some(details);
     }
 
-    /// Whether two regions were listed with replicas of one table.
-    pub(super) fn are_replicas(&self, regions: [usize; 2], table: &str) -> bool {
-        let [one, other] = regions.map(|region| self.regions.get(&region)?.ids.get(table));
-        one.is_some() && one == other
+    fn details(&self, region: usize) -> Option<&BTreeMap<String, Details>> {
+        self.regions.get(&region)?.details.as_ref()
+    }
+
+    /// Whether two regions were listed with replicas of one table. None until both have been listed.
+    pub(super) fn are_replicas(&self, regions: [usize; 2], table: &str) -> Option<bool> {
+        let id = |region| Some(self.details(region)?.get(table).map(|it| it.id));
+        let (one, other) = (id(regions[0])?, id(regions[1])?);
+        Some(one.is_some() && one == other)
+    }
+
+    pub(in crate::router) fn is_creating(&self, region: usize, table: &str) -> bool {
+        self.details(region).and_then(|all| all.get(table)).is_some_and(|it| it.is_creating)
     }
 
     /// The regions that have a table.

@@ -11,23 +11,28 @@
 //!   requests that were not found.
 //! - Only a request that changed nothing is forwarded again or gets the 503.
 //! - No write or strong read of a table that the serving region has goes to another region.
+//! - A table is reported as not found only by lists that are recent enough (`checks`).
 //!
-//! Tested by `router/tests/unavailable_tables.rs` and `router/tests/owners.rs`.
+//! Tested by `router/tests/unavailable_tables.rs`, `router/tests/owners.rs` and `router/tests/stale_tables.rs`.
 
+mod checks;
 mod inventory;
 mod poll;
+mod statements;
 
+pub(super) use checks::{Checks, await_checks};
 pub(super) use inventory::Inventory;
 pub(super) use poll::poll;
 
 use super::Shared;
 use super::reads::is_eventual_read;
-use crate::http::set_checksum;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use meridian_api::named_tables;
 use meridian_wire::Operation;
-use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The errors by which a node reports a missing table.
 const NOT_FOUND: [&str; 2] = ["#ResourceNotFoundException", "#TableNotFoundException"];
@@ -51,13 +56,14 @@ pub(super) fn check_request(
     body: &[u8],
 ) -> Result<(), Elsewhere> {
     let lookup = Lookup { shared, serving: region, is_not_found: false, lacking: &[] };
+    let check = |operation| lookup.check_named(operation, body, &named_tables(operation, body));
     match operation {
-        Some(Operation::CreateTable) => lookup.check_named(Operation::CreateTable, body),
+        Some(Operation::CreateTable) => check(Operation::CreateTable),
         // Its response comes too late, because other statements may have been applied by then.
         Some(operation @ Operation::BatchExecuteStatement)
             if shared.tables().has_others(region) =>
         {
-            match lookup.check_named(operation, body) {
+            match check(operation) {
                 Err(home @ Elsewhere::Home(_)) => Err(home),
                 Err(Elsewhere::Unavailable(_)) | Ok(()) => Ok(()),
             }
@@ -85,25 +91,29 @@ pub(super) fn record(
 }
 
 /// Checks the response of `region` to a request. The regions in `lacking` have not found its table either.
-pub(super) fn check_response(
+pub(super) async fn check_response(
     shared: &Shared,
     (region, lacking): (usize, &[usize]),
-    operation: Option<Operation>,
-    body: &[u8],
+    (operation, body, deadline): (Option<Operation>, &[u8], Instant),
     response: &mut Response<Bytes>,
 ) -> Result<(), Elsewhere> {
-    let Some(operation) = operation else { return Ok(()) };
-    let lookup = |is_not_found| Lookup { shared, serving: region, is_not_found, lacking };
-    match (response.status(), operation) {
-        (StatusCode::OK, Operation::BatchExecuteStatement)
-            if shared.tables().has_others(region) =>
-        {
-            lookup(false).rewrite_statement_errors(response);
+    let lookup = Lookup { shared, serving: region, is_not_found: true, lacking };
+    match operation {
+        Some(Operation::BatchExecuteStatement) if response.status() == StatusCode::OK => {
+            Box::pin(statements::rewrite_errors(&lookup, response, deadline)).await;
             Ok(())
         }
-        _ if is_not_found(response) => lookup(true).check_named(operation, body),
+        Some(operation) if is_not_found(response) => {
+            Box::pin(lookup.confirm_missing(operation, body, deadline)).await
+        }
         _ => Ok(()),
     }
+}
+
+fn changing(table: &str) -> TableUnavailable {
+    TableUnavailable(format!(
+        "The router cannot yet tell which region serves table {table}. Retry the request."
+    ))
 }
 
 /// The type is the first member of an error, so that the rest, which may hold an item, need not be read.
@@ -124,8 +134,63 @@ struct Lookup<'s> {
 }
 
 impl Lookup<'_> {
-    fn check_named(&self, operation: Operation, body: &[u8]) -> Result<(), Elsewhere> {
-        let (named, now) = (named_tables(operation, body), self.shared.since_begin());
+    /// Succeeds if the client may be told that a table was not found.
+    async fn confirm_missing(
+        &self,
+        operation: Operation,
+        body: &[u8],
+        deadline: Instant,
+    ) -> Result<(), Elsewhere> {
+        let named = named_tables(operation, body);
+        if named.is_empty() {
+            return Ok(());
+        }
+        self.check_named(operation, body, &named)?;
+        let is_listed = |table: &String| self.shared.tables().has(self.serving, table);
+        let is_contradicted =
+            operation.is_about_items() && (!self.lacking.is_empty() || named.iter().all(is_listed));
+        let checked = await_checks(self.shared, self.since(is_contradicted), deadline).await;
+        self.check_named(operation, body, &named)?;
+        checked.map_err(Elsewhere::Unavailable)?;
+        match self.possibly_removed(&named).filter(|_| operation.is_about_items()) {
+            Some(table) => Err(Elsewhere::Unavailable(changing(table))),
+            None => Ok(()),
+        }
+    }
+
+    /// How recent the lists must be. If a response contradicts one, a replica was removed, and others may have been added.
+    fn since(&self, is_contradicted: bool) -> Duration {
+        if is_contradicted { self.shared.since_begin() } else { Duration::ZERO }
+    }
+
+    /// A table that the serving region may have lost but still lists, unless another explains the response.
+    fn possibly_removed<'n>(&self, named: &'n BTreeSet<String>) -> Option<&'n String> {
+        let tables = self.shared.tables();
+        let is_missing = |table: &String| {
+            !tables.has(self.serving, table)
+                || tables.is_creating(self.serving, table)
+                    && !self.may_be_replicated(&tables, table)
+        };
+        let replicated = named.iter().find(|table| self.may_be_replicated(&tables, table));
+        replicated.filter(|_| !named.iter().any(is_missing))
+    }
+
+    /// Whether another region lists a table of this name that is not known to be a namesake.
+    fn may_be_replicated(&self, tables: &Inventory, table: &str) -> bool {
+        tables.holders(table).any(|holder| {
+            holder != self.serving
+                && !self.lacking.contains(&holder)
+                && tables.are_replicas([self.serving, holder], table) != Some(false)
+        })
+    }
+
+    fn check_named(
+        &self,
+        operation: Operation,
+        body: &[u8],
+        named: &BTreeSet<String>,
+    ) -> Result<(), Elsewhere> {
+        let now = self.shared.since_begin();
         let (homes, unavailable) = {
             let choice = self.shared.choice();
             (choice.homes(self.serving, now), choice.unavailable(self.serving, now))
@@ -136,7 +201,7 @@ impl Lookup<'_> {
             self.is_not_found
                 && operation.is_about_items()
                 && named.len() == 1
-                && tables.are_replicas([self.serving, holder], table)
+                && tables.are_replicas([self.serving, holder], table) == Some(true)
         };
         let holder = |table: &str| {
             tables.holders(table).find(|holder| {
@@ -183,36 +248,5 @@ impl Lookup<'_> {
                  Retry when {holder} is back in service."
             ),
         })
-    }
-
-    fn check(&self, table: &str) -> Result<(), TableUnavailable> {
-        let homes = self.shared.choice().homes(self.serving, self.shared.since_begin());
-        let tables = self.shared.tables();
-        match tables.holders(table).next().filter(|_| !tables.has(self.serving, table)) {
-            Some(holder) => Err(self.unavailable(table, holder, homes.contains(&holder))),
-            None => Ok(()),
-        }
-    }
-
-    /// Other statements of the batch may have been applied, so each gets its own error: the code by which nodes
-    /// report a statement that was not applied and can be retried.
-    fn rewrite_statement_errors(&self, response: &mut Response<Bytes>) {
-        let Ok(mut body) = serde_json::from_slice::<Value>(response.body()) else { return };
-        let results = body.get_mut("Responses").and_then(Value::as_array_mut);
-        let mut is_changed = false;
-        for result in results.into_iter().flatten() {
-            if result["Error"]["Code"] == "ResourceNotFound"
-                && let Some(table) = result["TableName"].as_str()
-                && let Err(TableUnavailable(message)) = self.check(table)
-            {
-                result["Error"] = json!({"Code": "ThrottlingError", "Message": message});
-                is_changed = true;
-            }
-        }
-        if is_changed {
-            let body = Bytes::from(body.to_string());
-            set_checksum(response.headers_mut(), crc32fast::hash(&body));
-            *response.body_mut() = body;
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Keeps the inventory of one region current, and the state file with it.
 
+use super::inventory::Details;
 use crate::config::Address;
 use crate::router::node_admin::NodeAdmin;
 use crate::router::{Shared, probe};
@@ -27,6 +28,8 @@ struct Listed {
 pub(in crate::router) async fn poll(shared: Arc<Shared>, region: usize) {
     let mut clients: BTreeMap<String, NodeAdmin> = BTreeMap::new();
     let mut last: Option<Listed> = None;
+    // When the consecutive failures began, and their number.
+    let mut failures: Option<(Duration, usize)> = None;
     // In turn, because any one node may be down or behind.
     for turn in 0_usize.. {
         let endpoints = shared.admin_endpoints(region);
@@ -34,10 +37,24 @@ pub(in crate::router) async fn poll(shared: Arc<Shared>, region: usize) {
         if let Some(address) = turn.checked_rem(endpoints.len()).and_then(|at| endpoints.get(at)) {
             let client =
                 clients.entry(address.to_string()).or_insert_with(|| client(&shared, address));
-            match refresh(&shared, region, client, last.as_ref()).await {
-                Ok(listed) => last = listed.or(last),
-                // The next attempt uses the certificates that are current then.
-                Err(Unavailable) => drop(clients.remove(address.as_str())),
+            let began = shared.since_begin();
+            match refresh(&shared, region, client, &mut last).await {
+                Ok(is_current) => {
+                    failures = None;
+                    if is_current {
+                        shared.table_checks.completed(region, began);
+                    }
+                }
+                Err(failure) => {
+                    // The next attempt uses the certificates that are current then.
+                    if matches!(failure, Failure::Unavailable) {
+                        clients.remove(address.as_str());
+                    }
+                    failures.get_or_insert((began, 0)).1 += 1;
+                }
+            }
+            if let Some((began, _)) = failures.take_if(|(_, count)| *count >= endpoints.len()) {
+                shared.table_checks.completed(region, began);
             }
         }
         if shared.tables().take_changed() {
@@ -52,37 +69,46 @@ fn client(shared: &Shared, address: &Address) -> NodeAdmin {
     NodeAdmin::new(shared, address, CALL_TIMEOUT + shared.config.latency)
 }
 
-/// The node gave no usable response. The probes report that, so it is not logged here.
-struct Unavailable;
+/// The probes report both, so they are not logged here.
+enum Failure {
+    /// The node gave no usable response.
+    Unavailable,
+    /// A node that is catching up or cut off would list too few tables.
+    NotReady,
+}
 
-/// Lists the tables if they may have changed since `last`.
+/// Lists the tables if they may have changed since `last`. Returns false if that is not yet due.
 async fn refresh(
     shared: &Shared,
     region: usize,
     client: &NodeAdmin,
-    last: Option<&Listed>,
-) -> Result<Option<Listed>, Unavailable> {
-    let regions = client.get("/admin/regions").await.map_err(|_| Unavailable)?;
+    last: &mut Option<Listed>,
+) -> Result<bool, Failure> {
+    let regions = client.get("/admin/regions").await.map_err(|_| Failure::Unavailable)?;
     // This loop waits for no other region, so a notice is seen here even while `learn` waits for a silent node.
     probe::absorb(shared, &regions);
     let digest = regions["tables_digest"].as_str().map(str::to_owned);
     let requested = shared.since_begin();
-    let is_due = last.is_none_or(|last| {
+    let is_due = last.as_ref().is_none_or(|last| {
         let age = requested.saturating_sub(last.requested + DELAY_PER_TABLE * last.tables);
         let may_differ =
             if digest.is_some() { digest != last.digest } else { age >= LIST_INTERVAL };
         !age.is_zero() && (may_differ || shared.tables().needs_list(region, requested))
     });
-    // A node that is catching up or cut off would list too few tables.
-    if !is_due || !client.is_ready().await {
-        return Ok(None);
+    if !is_due {
+        return Ok(digest.is_some() && last.as_ref().is_some_and(|last| last.digest == digest));
     }
-    let list = client.get("/admin/tables").await.map_err(|_| Unavailable)?;
-    let names = names(&list).ok_or(Unavailable)?;
+    if !client.is_ready().await {
+        return Err(Failure::NotReady);
+    }
+    let list = client.get("/admin/tables").await.map_err(|_| Failure::Unavailable)?;
+    let names = names(&list).ok_or(Failure::Unavailable)?;
     let tables = u32::try_from(names.len()).unwrap_or(u32::MAX);
-    shared.tables().listed(region, names, requested);
-    shared.tables().identified(region, ids(&list));
-    Ok(Some(Listed { digest, requested, tables }))
+    *last = Some(Listed { digest, requested, tables });
+    let mut inventory = shared.tables();
+    inventory.listed(region, names, requested);
+    inventory.described(region, details(&list));
+    Ok(true)
 }
 
 /// Reads the response of `/admin/tables`. The entries of an index are listed there as `table/index`.
@@ -92,7 +118,10 @@ fn names(list: &Value) -> Option<BTreeSet<String>> {
     Some(names.filter(|name| !name.contains('/')).map(str::to_owned).collect())
 }
 
-fn ids(list: &Value) -> BTreeMap<String, u64> {
-    let tables = list["tables"].as_array().into_iter().flatten();
-    tables.filter_map(|it| Some((it["name"].as_str()?.to_owned(), it["id"].as_u64()?))).collect()
+fn details(list: &Value) -> BTreeMap<String, Details> {
+    let entry = |it: &Value| {
+        let details = Details { id: it["id"].as_u64()?, is_creating: it["status"] == "Creating" };
+        Some((it["name"].as_str()?.to_owned(), details))
+    };
+    list["tables"].as_array().into_iter().flatten().filter_map(entry).collect()
 }
