@@ -378,7 +378,9 @@ impl<'a> Planning<'a> {
             };
             let copying = all.values().copied().find(is_next_copy).map(|it| it.id);
             let runs = self.region.runs_of(id);
-            let tested = runs.and_then(|runs| runs.passed.get(&plan.id)).map(|it| it.backup);
+            // An adopted backup was tested under the id of its removed plan.
+            let passed = runs.into_iter().flat_map(|runs| runs.passed.values()).map(|it| it.backup);
+            let tested = passed.filter(|backup| all.values().any(|it| it.id == *backup)).max();
             let exempt = [
                 newest.filter(|_| later.is_none()),
                 copied.filter(|_| later.is_none_or(|it| !it.has_copy)),

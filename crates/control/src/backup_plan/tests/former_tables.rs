@@ -129,3 +129,24 @@ fn the_backups_of_a_removed_plan_expire_once_they_are_adopted() {
     world.tick(0);
     assert_eq!(world.dates(0, "prod-orders"), ["2027-01-03", "2027-01-04", "2027-01-05"]);
 }
+
+#[test]
+fn an_adopted_backup_that_passed_a_test_is_kept_until_a_later_one_passes() {
+    let pass = |world: &mut World, backup: BackupId| {
+        let tested = world.regions[0].state.all_backups()[&backup].clone();
+        let (table, run) = (tested.table, tested.run.unwrap());
+        let result = passed(backup, world.now_ms);
+        world.regions[0].done(Command::Run(RunCommand::Tested { table, run, result }));
+    };
+    let mut world = world_with(settings(last(2)));
+    world.days(2, &[0]);
+    pass(&mut world, BackupId(1));
+    let id = world.global.state.backup_plans()["p"].id;
+    world.global.done(global::Command::BackupPlan(PlanCommand::Remove { name: "p".into(), id }));
+    world.apply(PlanSettings { adopted: vec!["p".to_owned()], ..settings(last(2)) });
+    world.days(3, &[0]);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-01", "2027-01-04", "2027-01-05"]);
+    pass(&mut world, BackupId(5));
+    world.tick(0);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-04", "2027-01-05"]);
+}
