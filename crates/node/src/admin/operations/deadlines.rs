@@ -43,6 +43,11 @@ fn interval(node: &Node) -> Duration {
     (node.options.operation_deadline / CHECKS_PER_DEADLINE).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
+/// The part of the gap between two checks that counts as a stall.
+fn observed_ms(gap: Duration, interval: Duration) -> u64 {
+    u64::try_from(gap.min(interval * OBSERVED_INTERVALS_MAX).as_millis()).unwrap_or(u64::MAX)
+}
+
 fn in_words(duration: Duration) -> String {
     match duration.as_secs() {
         seconds @ ..120 => format!("{seconds} s"),
@@ -101,8 +106,7 @@ impl Deadlines {
     fn stalls(&mut self, measured: &[(&Entry, &Watch, Mark)]) -> BTreeMap<String, Stall> {
         let (now, state) = (rt::now(), self.node.control.region_state());
         let (before, mut best) = self.previous.take().unwrap_or((now, BTreeMap::new()));
-        let elapsed = (now - before).min(interval(&self.node) * OBSERVED_INTERVALS_MAX);
-        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = observed_ms(now - before, interval(&self.node));
         let (mut idle, mut marks, mut is_memory_used) = (Vec::new(), BTreeMap::new(), false);
         for &(entry, watch, mark) in measured {
             let (id, instance) = (&entry.operation.id, watch.instance);
@@ -251,4 +255,15 @@ async fn chunks(node: &Node, backup: BackupId) -> Option<u64> {
         }
     }
     Some(chunks.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_process_counts_as_a_few_intervals() {
+        assert_eq!(observed_ms(Duration::from_secs(301), INTERVAL_MAX), 301_000);
+        assert_eq!(observed_ms(Duration::from_secs(86_400), INTERVAL_MAX), 900_000);
+    }
 }
