@@ -257,7 +257,7 @@ pub(super) async fn run(
         return Ok(json!({"planned": preview(&jobs), "left": left}));
     }
     warn_about_ttl(&tables, omits_ttl(cluster, args.vault.as_ref()).await?);
-    let mut restored = Vec::new();
+    let mut runs = Vec::new();
     for (tables, at_ms) in jobs {
         let is_separate = tables.iter().any(|it| args.separately.contains(&it.name));
         let request = RestoreJobRequest {
@@ -272,13 +272,10 @@ pub(super) async fn run(
             default_at_ms: args.vault.is_none().then_some(at_ms),
             all_settings: true,
         };
-        restored.extend(if restore_jobs::are_supported(cluster).await? {
-            restore_jobs::run(cluster, &request).await?.tables
-        } else {
-            restore_each(cluster, &request).await
-        });
+        runs.push(execute(cluster, request));
     }
-    restored.extend(omitted(&tables, &restored));
+    let (mut restored, error) = restore_jobs::in_turn(runs).await?;
+    restored.extend(omitted(&tables, &restored, error.is_some()));
     let (mut made, mut failed) = (Vec::new(), Vec::new());
     for RestoredTable { table, at, failure, .. } in restored {
         let until = tables.iter().find(|it| it.name == table).map(|it| &it.until);
@@ -289,10 +286,13 @@ pub(super) async fn run(
         }
     }
     let answer = json!({"made": made, "left": left, "failed": failed});
-    if failed.is_empty() && gaps == 0 {
+    if failed.is_empty() && gaps == 0 && error.is_none() {
         return Ok(answer);
     }
     output::result(shell.output, &answer, crate::admin::show::text);
+    if let Some(error) = error {
+        return Err(error);
+    }
     if failed.is_empty() {
         bail!(
             "the rebuild may be incomplete: {gaps} of the entries in `left` cannot be read or have a newer copy \
@@ -302,9 +302,24 @@ pub(super) async fn run(
     bail!("{} of {} tables were not restored", failed.len(), made.len() + failed.len())
 }
 
+async fn execute(
+    cluster: &Cluster,
+    request: RestoreJobRequest,
+) -> anyhow::Result<Vec<RestoredTable>> {
+    if restore_jobs::are_supported(cluster).await? {
+        Ok(restore_jobs::run(cluster, &request).await?.tables)
+    } else {
+        Ok(restore_each(cluster, &request).await)
+    }
+}
+
 /// A rebuild that was already running keeps its tables, although more may have become readable since.
-fn omitted(tables: &[Chosen], restored: &[RestoredTable]) -> Vec<RestoredTable> {
-    let why = "the rebuild that an earlier command started does not include it; repeat the command";
+fn omitted(tables: &[Chosen], restored: &[RestoredTable], is_stopped: bool) -> Vec<RestoredTable> {
+    let why = if is_stopped {
+        "an error stopped the command before this table was reported; see `meridian admin operations`"
+    } else {
+        "the rebuild that an earlier command started does not include it; repeat the command"
+    };
     let omitted = tables.iter().filter(|it| restored.iter().all(|one| one.table != it.name));
     let failed = |it: &Chosen| RestoredTable {
         table: it.name.clone(),
@@ -497,7 +512,7 @@ mod tests {
         let rows = [row(1, "music", 50), row(2, "films", 50)];
         let tables = plan_from_vault(&rows, &args(&[], None)).unwrap().tables;
         let music = RestoredTable { table: "music".into(), at: None, status: None, failure: None };
-        let omitted = omitted(&tables, &[music]);
+        let omitted = omitted(&tables, &[music], false);
         assert!(matches!(&omitted[..], [it] if it.table == "films" && it.failure.is_some()));
     }
 

@@ -67,7 +67,41 @@ pub(super) async fn run(
     Ok(job)
 }
 
+/// Runs jobs until one returns an error. If earlier ones have tables to report, the error is returned beside them.
+pub(super) async fn in_turn(
+    jobs: Vec<impl Future<Output = anyhow::Result<Vec<RestoredTable>>>>,
+) -> anyhow::Result<(Vec<RestoredTable>, Option<anyhow::Error>)> {
+    let mut restored = Vec::new();
+    for job in jobs {
+        match job.await {
+            Ok(tables) => restored.extend(tables),
+            Err(error) if restored.is_empty() => return Err(error),
+            Err(error) => return Ok((restored, Some(error))),
+        }
+    }
+    Ok((restored, None))
+}
+
 /// The time that the only table of a job restores.
 pub(super) fn restored_time(job: &RestoreJob) -> String {
     job.tables.first().and_then(|table| table.at.clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn job(name: Option<&'static str>) -> anyhow::Result<Vec<RestoredTable>> {
+        let Some(name) = name else { bail!("refused") };
+        Ok(vec![RestoredTable { table: name.to_owned(), at: None, status: None, failure: None }])
+    }
+
+    #[tokio::test]
+    async fn the_error_of_a_job_keeps_the_tables_of_the_earlier_ones() {
+        let jobs = vec![job(Some("music")), job(None), job(Some("films"))];
+        let (tables, error) = in_turn(jobs).await.unwrap();
+        assert!(matches!(&tables[..], [it] if it.table == "music"));
+        assert_eq!(error.unwrap().to_string(), "refused");
+        assert!(in_turn(vec![job(None), job(Some("films"))]).await.is_err());
+    }
 }
