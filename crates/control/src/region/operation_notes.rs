@@ -35,6 +35,9 @@ pub struct EarlyEnd {
     pub started_ms: Option<u64>,
     pub at_ms: u64,
     pub outcome: Outcome,
+    /// Whether it was returning a strong table to one region, which has the same id as the conversion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reversal: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +53,11 @@ pub enum OperationNote {
     Ended {
         id: String,
         end: EarlyEnd,
+    },
+    /// Removes the early end with this time, because a later attempt has taken its place.
+    Superseded {
+        id: String,
+        at_ms: u64,
     },
 }
 
@@ -77,6 +85,9 @@ impl RegionState {
                 }
                 ends.insert(id.clone(), end.clone());
                 notes.stalls.remove(id);
+            }
+            OperationNote::Superseded { id, at_ms } => {
+                notes.early_ends.retain(|other, end| other != id || end.at_ms != *at_ms);
             }
         }
         Ok(Done::Changed)

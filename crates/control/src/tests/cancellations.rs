@@ -69,8 +69,13 @@ fn filled() -> Command {
 }
 
 fn ended(id: &str, at_ms: u64) -> Command {
-    let end =
-        EarlyEnd { region: "r".to_owned(), started_ms: None, at_ms, outcome: Outcome::Cancelled };
+    let end = EarlyEnd {
+        region: "r".to_owned(),
+        started_ms: None,
+        at_ms,
+        outcome: Outcome::Cancelled,
+        is_reversal: false,
+    };
     Command::Note(OperationNote::Ended { id: id.to_owned(), end })
 }
 
@@ -163,6 +168,16 @@ fn an_early_end_replaces_the_stall_and_is_kept_for_a_day() {
     let notes = region.state.operation_notes();
     assert!(notes.stalls.is_empty());
     assert_eq!(Vec::from_iter(notes.early_ends.keys()), ["b", "c"]);
+}
+
+#[test]
+fn only_the_early_end_that_was_seen_is_superseded() {
+    let mut region = Region::with_nodes(3);
+    region.done(ended("a", 2));
+    for (at_ms, left) in [(1, 1), (2, 0)] {
+        region.done(Command::Note(OperationNote::Superseded { id: "a".to_owned(), at_ms }));
+        assert_eq!(region.state.operation_notes().early_ends.len(), left);
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub(crate) mod deadlines;
 mod entry;
 mod jobs;
 mod members;
+mod retries;
 mod stop;
 mod tables;
 
@@ -134,8 +135,11 @@ fn listed(node: &Node, entry: &Entry) -> Operation {
 
 fn early_ends(node: &Node) -> Vec<Operation> {
     let state = node.control.region_state();
-    let ended = state.operation_notes().early_ends.iter().map(|(id, end)| {
-        let EarlyEnd { region, started_ms, at_ms, outcome } = end.clone();
+    let ends = &state.operation_notes().early_ends;
+    let entries = if ends.is_empty() { Vec::new() } else { catalog::entries(node) };
+    let latest = ends.iter().filter(|(id, end)| !retries::is_superseded(node, &entries, id, end));
+    let ended = latest.map(|(id, end)| {
+        let EarlyEnd { region, started_ms, at_ms, outcome, .. } = end.clone();
         let (state, failure) = OperationState::of(Some(&(at_ms, outcome)));
         let (id, progress, ended_ms) = (id.clone(), failure.unwrap_or_default(), Some(at_ms));
         Operation { id, region, state, progress, started_ms, ended_ms, ..Operation::default() }

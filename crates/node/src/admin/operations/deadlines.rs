@@ -10,6 +10,7 @@
 
 use super::catalog::entries;
 use super::entry::{Entry, Kind, Measure, Watch};
+use super::retries::is_superseded;
 use super::stop::stop;
 use crate::node::Node;
 use async_trait::async_trait;
@@ -149,7 +150,11 @@ impl RegionTask for Deadlines {
         if !node.feature_level().allows(Feature::Cancellation) {
             return Ok(Some(interval(&node)));
         }
-        let running = Vec::from_iter(entries(&node).into_iter().filter(Entry::is_running));
+        let all = entries(&node);
+        for note in superseded(&node, &all) {
+            node.propose_in_term(term, &note).await.map_err(|error| error.to_string())?;
+        }
+        let running = Vec::from_iter(all.into_iter().filter(Entry::is_running));
         let mut measuring = Vec::new();
         for entry in &running {
             let (Some(watch), this) = (&entry.watch, &*self) else { continue };
@@ -173,6 +178,18 @@ impl RegionTask for Deadlines {
         }
         Ok(Some(interval(&node)))
     }
+}
+
+/// Without these commands, an early end would be listed again when the result of its retry is deleted.
+fn superseded(node: &Node, entries: &[Entry]) -> Vec<Command> {
+    let (state, mut commands) = (node.control.region_state(), Vec::new());
+    for (id, end) in &state.operation_notes().early_ends {
+        if is_superseded(node, entries, id, end) {
+            let note = OperationNote::Superseded { id: id.clone(), at_ms: end.at_ms };
+            commands.push(Command::Note(note));
+        }
+    }
+    commands
 }
 
 async fn give_up(node: &Node, Entry { operation, cancellation, .. }: Entry, deadline: Duration) {

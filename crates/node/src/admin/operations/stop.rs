@@ -26,11 +26,17 @@ pub(super) async fn stop(
     outcome: Outcome,
 ) -> Result<String, AdminError> {
     let at_ms = node.options.clock.now_ms();
+    let is_reversal = match &how {
+        Cancellation::Conversion(table) => table.strong().is_some_and(|it| !it.is_converting),
+        _ => false,
+    };
     let warnings = execute(node, operation, how, outcome.clone(), at_ms).await?;
     if node.feature_level().allows(Feature::Cancellation) {
         let Operation { id, region, started_ms, .. } = operation.clone();
-        let note =
-            OperationNote::Ended { id, end: EarlyEnd { region, started_ms, at_ms, outcome } };
+        let note = OperationNote::Ended {
+            id,
+            end: EarlyEnd { region, started_ms, at_ms, outcome, is_reversal },
+        };
         // Without the note, the operation only disappears from the list earlier.
         let _ = node.control.region(&Command::Note(note)).await;
     }

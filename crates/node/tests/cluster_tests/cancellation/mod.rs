@@ -5,6 +5,7 @@
 mod deadlines;
 mod jobs;
 mod members;
+mod retries;
 mod stage;
 pub(super) mod tables;
 

@@ -154,11 +154,9 @@ pub fn indexed_definition() -> TableDefinition {
     indexed
 }
 
-/// Takes the planner's steps for a new index. Its only replica is on node 3, which is cut off to hold the backfill.
-async fn hold_index(stage: &Stage, phase: TablePhase) {
-    let (node, wanted) = (stage.node(), indexed_definition());
-    stage.suspend("planner").await;
-    stage.fleet.node(3).options.switch.set(phase == TablePhase::IndexBackfilling);
+/// Adds the index of [`indexed_definition`] to table `t` without waiting for it.
+pub async fn request_index(node: &Node) {
+    let wanted = indexed_definition();
     let settings = TableSettings {
         attributes: wanted.attributes[1..].to_vec(),
         indexes: vec![IndexChange::Create(wanted.global_indexes[0].clone())],
@@ -166,6 +164,14 @@ async fn hold_index(stage: &Stage, phase: TablePhase) {
     };
     let is_defined = || !node.table("t").unwrap().definition.global_indexes.is_empty();
     change(async || node.update_table("t", settings.clone()).await, is_defined).await;
+}
+
+/// Takes the planner's steps for a new index. Its only replica is on node 3, which is cut off to hold the backfill.
+async fn hold_index(stage: &Stage, phase: TablePhase) {
+    let node = stage.node();
+    stage.suspend("planner").await;
+    stage.fleet.node(3).options.switch.set(phase == TablePhase::IndexBackfilling);
+    request_index(node).await;
     eventually("the index is being created", async || {
         let table = node.table("t").unwrap();
         let step = match table.index("by-v") {
