@@ -129,8 +129,8 @@ pub enum Feature {
     VaultRewrap,
     /// The names of the removed plans whose backups a plan expires.
     PlanAdoption,
-    /// The commands that abort backups, exports, imports and bulk puts or record their progress, and the notes on
-    /// stalled operations.
+    /// The commands that abort backups, copies, exports, imports and bulk puts or record their progress, and the notes
+    /// on stalled operations.
     Cancellation,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
@@ -252,7 +252,7 @@ impl Feature {
             Feature::IdentityReset => "resetting the access keys",
             Feature::VaultRewrap => "rewrapping the keys of a vault",
             Feature::PlanAdoption => "`adopt` in a backup plan",
-            Feature::Cancellation => "cancelling a backup, an export or an import",
+            Feature::Cancellation => "cancelling a backup, its copy, an export or an import",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

@@ -79,6 +79,7 @@ impl Cleaner {
                 }
                 done.insert(backup.id);
                 if is_early
+                    || !backup.aborted_copies.is_empty()
                     || backup
                         .copies
                         .keys()

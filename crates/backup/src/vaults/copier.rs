@@ -4,8 +4,9 @@
 //!
 //! - The objects of a copy depend only on the backup, so an attempt continues where any earlier one stopped.
 //! - Every object is authenticated as it is read, so damage in the archive never reaches a vault.
+//! - Nothing is copied while objects of an aborted copy may remain, because their data key may already be deleted.
 //!
-//! Tested by `cluster_tests/backup/vaults.rs`.
+//! Tested by `cluster_tests/backup/vaults.rs` and `cluster_tests/cancellation`.
 
 use super::error::VaultError;
 use super::{checks, holds_items, verify};
@@ -15,6 +16,7 @@ use crate::restore::reading::backup_objects;
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
+use meridian_base::BackupId;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
@@ -48,7 +50,9 @@ enum CopyError {
 fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)> {
     state.backups().filter(|backup| backup.is_available()).flat_map(|backup| {
         let incomplete = backup.copies.iter().filter(|(_, copy)| !copy.is_complete);
-        incomplete.map(move |(vault, _)| (vault, backup))
+        let ready =
+            incomplete.filter(move |(vault, _)| !backup.aborted_copies.contains_key(*vault));
+        ready.map(move |(vault, _)| (vault, backup))
     })
 }
 
@@ -68,7 +72,8 @@ impl Copier {
 impl RegionTask for Copier {
     async fn tick(&mut self, _: u64) -> Result<Next, String> {
         let state = self.node.control.region_state();
-        let wanted = pending(&state).map(|(vault, _)| vault.clone());
+        let aborted = state.all_backups().values().flat_map(|it| it.aborted_copies.keys());
+        let wanted = pending(&state).map(|(vault, _)| vault).chain(aborted).cloned();
         self.vaults.reconcile(wanted, |vault| {
             Task::start_background(fill(Arc::clone(&self.node), vault.clone()))
         });
@@ -83,7 +88,9 @@ impl RegionTask for Copier {
 
 async fn fill(node: Arc<Archive>, vault: String) {
     let mut backoff = Backoff::new(POLL_INTERVAL, BACKOFF_MAX);
+    let mut swept = BTreeSet::new();
     loop {
+        let is_clean = clean(&node, &vault, &mut swept).await;
         let state = node.control.region_state();
         let own = pending(&state).filter(|(name, _)| **name == vault);
         let mut backups: Vec<BackupRecord> = own.map(|(_, backup)| backup.clone()).collect();
@@ -92,20 +99,54 @@ async fn fill(node: Arc<Archive>, vault: String) {
         backups.reverse();
         let attempts = stream::iter(backups).map(|backup| attempt(&node, &vault, backup));
         let outcomes: Vec<bool> = attempts.buffer_unordered(COPIES_AT_ONCE).boxed().collect().await;
-        if outcomes.iter().all(|is_copied| *is_copied) {
+        if is_clean && outcomes.iter().all(|is_copied| *is_copied) {
             backoff.reset();
         }
         backoff.wait().await;
     }
 }
 
+/// Deletes the objects of aborted copies at once, and again when no upload can be in flight. `swept` holds those that
+/// were deleted once. Returns whether every deletion succeeded.
+async fn clean(node: &Archive, vault: &str, swept: &mut BTreeSet<BackupId>) -> bool {
+    let mut aborted: Vec<(BackupRecord, u64)> = Vec::new();
+    for backup in node.control.region_state().all_backups().values() {
+        if let Some(quiet_ms) = backup.aborted_copies.get(vault) {
+            aborted.push((backup.clone(), *quiet_ms));
+        }
+    }
+    let mut is_clean = true;
+    for (backup, quiet_ms) in aborted {
+        let (id, is_early) = (backup.id, node.options.clock.now_ms() < quiet_ms);
+        if is_early && swept.contains(&id) {
+            continue;
+        }
+        if let Err(error) = node.delete_copy(vault, &backup).await {
+            tracing::warn!(backup = id.0, vault, %error, "cannot delete an aborted copy; retrying");
+            is_clean = false;
+            continue;
+        }
+        if is_early {
+            swept.insert(id);
+        } else {
+            swept.remove(&id);
+            let cleaned = RunCommand::CopyCleaned { backup: id, vault: vault.to_owned(), quiet_ms };
+            let command = Command::Run(cleaned);
+            is_clean &= node.propose_to_region(&command).await.is_ok();
+        }
+    }
+    is_clean
+}
+
 async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
     let mut state = node.control.watch_region();
-    let is_deleted =
-        |state: &Arc<RegionState>| state.all_backups().get(&backup.id).is_none_or(|it| it.deleting);
+    let is_withdrawn = |state: &Arc<RegionState>| {
+        let record = state.all_backups().get(&backup.id);
+        record.is_none_or(|it| it.deleting || it.aborted_copies.contains_key(vault))
+    };
     let outcome = tokio::select! {
         biased;
-        _ = async { state.wait_for(is_deleted).await.is_ok() } => return true,
+        _ = async { state.wait_for(is_withdrawn).await.is_ok() } => return true,
         outcome = copy(node, vault, &backup) => outcome,
     };
     let (id, error) = (backup.id, outcome.err().map(|error| error.to_string()));

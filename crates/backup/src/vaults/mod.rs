@@ -51,6 +51,14 @@ impl Archive {
         objects.ok_or_else(|| self.unusable(vault))
     }
 
+    /// How many objects of a copy the vault lists, if it responds.
+    #[boxed]
+    pub async fn copied_objects(&self, vault: &str, backup: BackupId) -> Option<u64> {
+        let objects = self.copy_in(vault, backup).ok()?;
+        let names = objects.list("").await.ok()?;
+        Some(names.len() as u64)
+    }
+
     /// Checks a copy that is recorded as complete, and corrects the record if the vault lacks any part of it.
     #[boxed]
     pub async fn confirm_copy(&self, vault: &str, id: BackupId) -> Result<(), VaultError> {
@@ -75,7 +83,7 @@ impl Archive {
         }
     }
 
-    /// Deletes the copy of a backup that is being deleted, unless the vault denies that.
+    /// Deletes an aborted copy, or the copy of a backup that is being deleted, unless the vault denies that.
     pub(crate) async fn delete_copy(
         &self,
         vault: &str,

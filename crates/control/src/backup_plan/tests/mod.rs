@@ -423,6 +423,29 @@ fn a_lost_copy_is_made_again_unless_a_lifecycle_rule_may_have_deleted_it() {
 }
 
 #[test]
+fn an_aborted_copy_retains_no_backup_and_its_record_stays_until_it_is_cleaned() {
+    let (backup, vault) = (BackupId(1), || "v".to_owned());
+    let plan = PlanSettings { vault: Some(vault()), expires_copies: false, ..settings(daily(1)) };
+    let mut world = world_with(plan);
+    world.days(2, &[0]);
+    assert!(world.planning(0).expiry_commands().is_empty());
+    let abort = Command::Run(RunCommand::AbortCopy { backup, vault: vault(), at_ms: 5 });
+    world.regions[0].done(abort.clone());
+    assert_eq!(world.regions[0].refused(abort), Refusal::Stale);
+    let copied = Command::Run(RunCommand::Copied { backup, vault: vault(), error: None });
+    assert_eq!(world.regions[0].refused(copied), Refusal::Stale);
+    let expire = Command::Run(RunCommand::Expire { backup, expires_copies: false });
+    assert_eq!(world.planning(0).expiry_commands(), std::slice::from_ref(&expire));
+
+    let (region, gone) = (&mut world.regions[0], Command::Backup(BackupCommand::Gone { backup }));
+    region.done(expire);
+    assert_eq!(region.refused(gone.clone()), Refusal::BackupInUse);
+    let quiet_ms = region.state.all_backups()[&backup].aborted_copies["v"];
+    region.done(Command::Run(RunCommand::CopyCleaned { backup, vault: vault(), quiet_ms }));
+    region.done(gone);
+}
+
+#[test]
 fn a_plan_that_stops_expiring_copies_keeps_the_earlier_ones() {
     let with_vault = PlanSettings { vault: Some("v".into()), ..settings(daily(2)) };
     let mut world = world_with(with_vault.clone());

@@ -89,6 +89,10 @@ pub struct BackupRecord {
     /// By vault. Once the backup is being deleted, these are the copies to delete with it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub copies: BTreeMap<String, VaultCopy>,
+    /// By vault, the aborted copies whose objects are still to be deleted, each with the time after which none of its
+    /// uploads can arrive. Another copy to that vault waits for the deletion. Requires `Feature::Cancellation`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub aborted_copies: BTreeMap<String, u64>,
     /// If other regions write to the table, the time up to which it has their writes. Requires `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
@@ -283,6 +287,7 @@ impl RegionState {
             run: None,
             follows_gap: false,
             copies: BTreeMap::new(),
+            aborted_copies: BTreeMap::new(),
             received_ms: None,
         })
     }
@@ -312,6 +317,7 @@ impl RegionState {
             run: None,
             follows_gap: false,
             copies: BTreeMap::new(),
+            aborted_copies: BTreeMap::new(),
             received_ms: None,
         };
         self.add_backup(backup);
@@ -400,7 +406,7 @@ impl RegionState {
 
     fn backup_gone(&mut self, id: BackupId) -> CommandResult {
         let backup = self.backup_mut(id)?;
-        if !backup.deleting {
+        if !backup.deleting || !backup.aborted_copies.is_empty() {
             return Err(Refusal::BackupInUse);
         }
         let table = backup.table;

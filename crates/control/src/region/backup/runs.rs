@@ -8,7 +8,8 @@
 
 use super::backups::NewBackup;
 use crate::region::{
-    BackupKind, BackupRecord, CommandResult, Done, Refusal, RegionState, TableRecord,
+    BackupKind, BackupRecord, CommandResult, Done, LATE_UPLOADS_MS, Refusal, RegionState,
+    TableRecord,
 };
 use crate::stored;
 use meridian_base::{BackupId, TableId};
@@ -107,6 +108,21 @@ pub enum RunCommand {
         backup: BackupId,
         vault: String,
     },
+    /// Withdraws the request for an incomplete copy. Requires `Feature::Cancellation`.
+    AbortCopy {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        vault: String,
+        at_ms: u64,
+    },
+    /// The objects of an aborted copy are deleted. Requires `Feature::Cancellation`.
+    CopyCleaned {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        vault: String,
+        /// The entry of [`BackupRecord::aborted_copies`] that the proposer saw.
+        quiet_ms: u64,
+    },
     Tested {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -191,11 +207,27 @@ impl RegionState {
                 (copy.expires, copy.error) = (false, None);
             }
             RunCommand::Copied { backup, vault, error } => {
-                let copy = self.visible_backup_mut(*backup)?.copies.get_mut(vault);
+                let record = self.visible_backup_mut(*backup)?;
+                if record.aborted_copies.contains_key(vault) {
+                    return Err(Refusal::Stale);
+                }
+                let copy = record.copies.get_mut(vault);
                 let copy = copy.filter(|copy| !copy.is_complete).ok_or(Refusal::Stale)?;
                 (copy.is_complete, copy.error) = (error.is_none(), error.clone());
             }
             RunCommand::CopyLost { backup, vault } => self.lose_copy(*backup, vault)?,
+            RunCommand::AbortCopy { backup, vault, at_ms } => {
+                let record = self.visible_backup_mut(*backup)?;
+                if record.copies.get(vault).is_none_or(|copy| copy.is_complete) {
+                    return Err(Refusal::Stale);
+                }
+                record.copies.remove(vault);
+                record.aborted_copies.insert(vault.clone(), at_ms.saturating_add(LATE_UPLOADS_MS));
+            }
+            RunCommand::CopyCleaned { backup, vault, quiet_ms } => {
+                let aborted = &mut self.backup_mut(*backup)?.aborted_copies;
+                aborted.retain(|name, ms| name != vault || *ms != *quiet_ms);
+            }
             RunCommand::Tested { table, run, result } => {
                 self.table_by_id(*table).ok_or(Refusal::TableNotFound)?;
                 let runs = self.runs_mut(*table);

@@ -159,6 +159,7 @@ async fn copy(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Val
         if names_it(&backup.vaults) {
             break backup;
         }
+        let mut was_listed = false;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // The copy continues while no node responds.
@@ -166,12 +167,20 @@ async fn copy(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Val
                 let found = all.backups.into_iter().find(|one| one.number == number);
                 backup = found
                     .with_context(|| format!("backup {number} was deleted before it was copied"))?;
+                let is_listed = names_it(&backup.copying_to) || names_it(&backup.vaults);
+                // Repeating the request would undo the cancellation.
+                if was_listed && !is_listed {
+                    bail!(
+                        "the copy of backup {number} was cancelled or given up; see `meridian admin operations`"
+                    );
+                }
+                was_listed = is_listed;
             }
             // A node of an earlier release does not name the failing vaults.
             let is_failing = names_it(&backup.failing_vaults) || backup.copying_to == [vault];
             if let Some(error) = backup.copy_error.as_ref().filter(|_| is_failing) {
                 bail!(
-                    "backup {number} is not copied yet: {error}. The cluster keeps trying until the backup is deleted"
+                    "backup {number} is not copied yet: {error}. The cluster keeps trying; see `meridian admin operations`"
                 );
             }
             if !names_it(&backup.copying_to) {

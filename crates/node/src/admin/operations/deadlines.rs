@@ -97,6 +97,9 @@ impl Deadlines {
                 Measure::None => 0,
                 Measure::Items(table) => items(&self.node, table).await,
                 Measure::Chunks(backup) => chunks(&self.node, backup).await.unwrap_or(0),
+                Measure::Copied(backup, ref vault) => {
+                    self.node.archive.copied_objects(vault, backup).await.unwrap_or(0)
+                }
                 Measure::Steps(job) => self.steps.of(job).unwrap_or(0),
             }
         };
@@ -109,6 +112,7 @@ impl Deadlines {
         let (before, mut best) = self.previous.take().unwrap_or((now, BTreeMap::new()));
         let elapsed_ms = observed_ms(now - before, interval(&self.node));
         let (mut idle, mut marks, mut is_memory_used) = (Vec::new(), BTreeMap::new(), false);
+        let mut busy_vaults = BTreeSet::new();
         for &(entry, watch, mark) in measured {
             let (id, instance) = (&entry.operation.id, watch.instance);
             let stored =
@@ -124,14 +128,22 @@ impl Deadlines {
                         Stall { instance, mark: known, ..stored.cloned().unwrap_or_default() },
                     ));
                 }
-                Some(_) => is_memory_used |= uses_restore_memory(entry.kind),
+                Some(_) => {
+                    is_memory_used |= uses_restore_memory(entry.kind);
+                    if let Measure::Copied(_, vault) = &watch.measure {
+                        busy_vaults.insert(vault.clone());
+                    }
+                }
                 None => {}
             }
         }
         self.previous = Some((now, marks));
         let stalls = idle.into_iter().map(|(entry, watch, mut stall)| {
-            let is_queued =
-                matches!(watch.measure, Measure::Steps(job) if self.steps.of(job).is_none());
+            let is_queued = match &watch.measure {
+                Measure::Steps(job) => self.steps.of(*job).is_none(),
+                Measure::Copied(_, vault) => busy_vaults.contains(vault),
+                _ => false,
+            };
             let waits = is_queued || is_memory_used && uses_restore_memory(entry.kind);
             stall.excuse = outage(&self.node, entry.kind, watch.table)
                 .or_else(|| waits.then(|| "it waits for other operations".to_owned()));

@@ -40,6 +40,7 @@ kinds! {
     Split = "split",
     SplitTable = "split-table",
     Backup = "backup",
+    CopyBackup = "copy-backup",
     Export = "export",
     Import = "import",
     BulkPut = "bulk-put",
@@ -68,6 +69,7 @@ pub(super) enum Cancellation {
     },
     DropTable(TableId),
     Backup(BackupId),
+    Copy(BackupId, String),
     Export(JobId),
     Import(JobId),
     BulkPut(JobId),
@@ -83,6 +85,8 @@ pub(super) enum Measure {
     None,
     Items(TableId),
     Chunks(BackupId),
+    /// The objects of a backup in a vault.
+    Copied(BackupId, String),
     Steps(JobId),
 }
 

@@ -1,4 +1,5 @@
-//! The long operations that have records of their own in a region: backups, exports, imports, bulk puts and restore jobs.
+//! The long operations that have records of their own in a region: backups and their copies, exports, imports, bulk
+//! puts and restore jobs.
 //!
 //! Tested by `cluster_tests/cancellation`.
 
@@ -15,6 +16,10 @@ pub(super) fn of_jobs(state: &RegionState, level: FeatureLevel) -> Vec<Entry> {
     let (region, jobs) = (state.name(), state.jobs());
     let backups = state.backups().filter(|backup| !backup.is_available());
     let mut entries = Vec::from_iter(backups.map(|it| of_backup(region, it)));
+    for backup in state.backups().filter(|backup| backup.is_available()) {
+        let vaults = backup.copies.keys().filter(|vault| !backup.is_in(vault));
+        entries.extend(vaults.map(|vault| of_copy(region, backup, vault)));
+    }
     entries.extend(jobs.exports.values().map(|it| of_export(region, it)));
     entries.extend(jobs.imports.values().map(|it| of_import(region, it)));
     if let Err(error) = level.require(Feature::Cancellation) {
@@ -50,6 +55,28 @@ fn of_backup(region: &str, backup: &BackupRecord) -> Entry {
     Entry::new(Kind::Backup, region, &backup.label(), progress, cancellation)
         .watched(watch)
         .timed(backup.created_ms, None)
+}
+
+fn of_copy(region: &str, backup: &BackupRecord, vault: &str) -> Entry {
+    let (id, table) = (backup.id, &backup.table_name);
+    let is_waiting = backup.aborted_copies.contains_key(vault);
+    let progress = match backup.copies.get(vault).and_then(|copy| copy.error.as_ref()) {
+        Some(error) => format!("table {table}, {error}"),
+        None if is_waiting => format!("table {table}, waiting for an aborted copy to be deleted"),
+        None => format!("table {table}"),
+    };
+    // A plan's copy must outlast an outage of the vault, because nothing would request it again.
+    let gives_up = backup.run.is_none() && !is_waiting;
+    let (measure, instance) = (Measure::Copied(id, vault.to_owned()), u64::from(is_waiting));
+    let (subject, cancellation) =
+        (format!("{}/{vault}", id.0), Cancellation::Copy(id, vault.to_owned()));
+    Entry::new(Kind::CopyBackup, region, &subject, progress, Ok(cancellation)).watched(Watch {
+        instance,
+        done: 0,
+        measure,
+        table: None,
+        gives_up,
+    })
 }
 
 fn of_export(region: &str, export: &ExportRecord) -> Entry {

@@ -11,7 +11,7 @@ use meridian_control::global::{self, Refusal};
 use meridian_control::node::Intent;
 use meridian_control::region::{
     BackupCommand, BulkCommand, Command, EarlyEnd, ExportCommand, Failure, ImportCommand,
-    IndexChange, OperationNote, RestoreJobChange, TableSettings, TableSplitChange,
+    IndexChange, OperationNote, RestoreJobChange, RunCommand, TableSettings, TableSplitChange,
 };
 use meridian_replica::errors::{refused, unavailable};
 
@@ -89,6 +89,9 @@ async fn execute(
         Cancellation::AbortIndex { table, index } => Command::AbortIndex { table, index, at_ms },
         Cancellation::DropTable(table) => Command::DropRestoring { table },
         Cancellation::Backup(backup) => Command::Backup(BackupCommand::Abort { backup, at_ms }),
+        Cancellation::Copy(backup, vault) => {
+            Command::Run(RunCommand::AbortCopy { backup, vault, at_ms })
+        }
         Cancellation::Export(id) => Command::Export(ExportCommand::Abort { id, at_ms, failure }),
         Cancellation::Import(id) => Command::Import(ImportCommand::Abort { id, failure }),
         Cancellation::BulkPut(id) if failure.is_cancellation() => {

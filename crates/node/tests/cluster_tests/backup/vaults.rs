@@ -56,13 +56,13 @@ pub(crate) async fn copies(node: &Node) -> Vec<u64> {
     Archive::from_json(&listed).unwrap().archived.iter().map(|one| one.number).collect()
 }
 
-async fn back_up(node: &Node, name: &str) -> BackupId {
+pub(crate) async fn back_up(node: &Node, name: &str) -> BackupId {
     let backup = begin_backup(node, name).await;
     eventually("the backup is available", async || is_available(node, backup).await).await;
     backup
 }
 
-async fn request_copy(node: &Node, backup: BackupId) -> Backup {
+pub(crate) async fn request_copy(node: &Node, backup: BackupId) -> Backup {
     let call = AdminCall::CopyBackup(CopyBackupRequest { backup: backup.0, vault: "far".into() });
     Backup::from_json(&answered(async || node.call(call.clone()).await).await).unwrap()
 }

@@ -42,6 +42,7 @@ fn phases(kind: Kind) -> Vec<Phase> {
     let tables = |all: &[TablePhase]| all.iter().copied().map(Phase::Table).collect();
     match kind {
         Kind::Backup => jobs(&[BackupCopying, BackupFinishing, BackupOfDeletedTable]),
+        Kind::CopyBackup => jobs(&[CopyUploading]),
         Kind::Export => jobs(&[ExportQueued, ExportWriting, ExportWritingChanges]),
         Kind::Import => jobs(&[ImportQueued, ImportLoading, ImportIndexing, ImportFilled]),
         Kind::BulkPut => jobs(&[BulkPutQueued, BulkPutLoading]),

@@ -6,7 +6,7 @@ use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{answered, eventually, make_table, put, set_recovery};
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::ArchiveOptions;
+use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::{Buckets, Place};
 use meridian_node::admin::operations::Kind;
 use meridian_node::{Node, NodeOptions};
@@ -22,6 +22,8 @@ pub struct Stage {
     pub fleet: Fleet,
     pub archive: Arc<FaultyStore>,
     pub bucket: Arc<FaultyStore>,
+    /// The vault `far`.
+    pub vault: Arc<FaultyStore>,
     /// The archive has table `t` with all its items at this time.
     pub archived_ms: u64,
 }
@@ -29,6 +31,7 @@ pub struct Stage {
 impl Stage {
     pub async fn start(deadline: Duration) -> Stage {
         let (archive, bucket) = (Arc::new(FaultyStore::new()), Arc::new(FaultyStore::new()));
+        let vault = Arc::new(FaultyStore::new());
         let mut fleet = Fleet::new();
         for id in 1..=3 {
             let seeds = Vec::from_iter(fleet.addresses.get(&1).cloned());
@@ -38,6 +41,9 @@ impl Stage {
                 options.archive = Some(ArchiveOptions { tail_age: Duration::ZERO, ..defaults });
                 let place = Place::Store(Arc::clone(&bucket) as _);
                 options.buckets = Buckets::new([("bucket".to_owned(), place)].into(), None);
+                let key = Arc::new(MasterKey::new([99; 32]).into());
+                let far = Vault { store: Arc::clone(&vault) as _, key, storage_class: None };
+                options.vaults = [("far".to_owned(), far)].into();
                 options.seeds = seeds;
                 options.engine = EngineKind::Memory;
                 options.operation_deadline = deadline;
@@ -55,7 +61,7 @@ impl Stage {
         }
         let archived_ms = node.now_ms();
         eventually("it is archived", async || latest_ms(node).await > archived_ms).await;
-        Stage { fleet, archive, bucket, archived_ms }
+        Stage { fleet, archive, bucket, vault, archived_ms }
     }
 
     pub fn node(&self) -> &Arc<Node> {
@@ -82,6 +88,7 @@ impl Stage {
         self.fleet.node(3).options.switch.set(false);
         self.archive.set(Fault::None);
         self.bucket.set(Fault::None);
+        self.vault.set(Fault::None);
     }
 
     /// Cancels the running operation of a kind, and only then lets it continue. Returns its id.
