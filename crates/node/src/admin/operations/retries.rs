@@ -31,6 +31,9 @@ fn has_result(node: &Node, id: &str, end: &EarlyEnd) -> bool {
         [verb, _, name] if verb == Kind::Convert.verb() => {
             state.tables().get(name).is_some_and(|it| is_converted(it.strong(), end.is_reversal))
         }
+        [verb, _, number, vault] if verb == Kind::CopyBackup.verb() => {
+            state.backups().any(|it| it.copies.contains_key(vault) && it.id.0.to_string() == number)
+        }
         _ => false,
     }
 }
