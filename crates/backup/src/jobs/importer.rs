@@ -9,7 +9,7 @@
 //! - A row is counted once, as imported or as an error. It counts as imported only if its partition
 //!   has an item with that key.
 //!
-//! Tested by `cluster_tests/backup/jobs.rs`.
+//! Tested by `cluster_tests/backup/{jobs,import_progress}.rs`.
 
 use crate::archive::Archive;
 use crate::jobs::files::Files;

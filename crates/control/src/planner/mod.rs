@@ -16,7 +16,7 @@
 //! - Voters are changed only if majorities of both the old and the new voters are live.
 //! - If nothing else changes, the planner converges and returns no more steps.
 //!
-//! Tested by `planner/tests.rs` against a model cluster that carries the steps out.
+//! Tested by `planner/tests.rs` and `planner/random_tests.rs` against a model cluster that carries the steps out.
 
 mod balance;
 #[cfg(test)]
@@ -29,6 +29,8 @@ mod members;
 #[cfg(test)]
 mod model;
 mod place;
+#[cfg(test)]
+mod random_tests;
 mod repair;
 #[cfg(test)]
 mod replica_tests;

@@ -7,6 +7,7 @@ pub(crate) mod bulk_puts;
 pub(crate) mod bundles;
 pub(crate) mod catalogue;
 mod currency;
+mod import_progress;
 mod job_fences;
 pub(crate) mod jobs;
 pub(crate) mod plans;
