@@ -5,8 +5,9 @@
 //!
 //! - A procedure derives each step from the region's state, so the next leader can continue it.
 //! - A transient error fails a procedure only after no step has succeeded for its `RETRY_TIMEOUT`.
+//! - An outage of an object store never fails a procedure that has a deadline.
 //!
-//! Tested by `cluster_tests/backup/restore_jobs.rs` and `cluster_tests/backup/plans.rs`.
+//! Tested below, and by `cluster_tests/backup/restore_jobs.rs` and `cluster_tests/backup/plans.rs`.
 
 use crate::restore::error::RestoreError;
 use crate::restore::restores::Restores;
@@ -46,6 +47,11 @@ pub(crate) enum Step {
 pub(crate) trait Procedure: Send {
     const RETRY_TIMEOUT: Duration;
 
+    /// Whether the deadline of operations ends it when it makes no progress.
+    fn has_deadline(&self) -> bool {
+        false
+    }
+
     async fn next_step(&mut self) -> Result<Step, RestoreError>;
 
     /// Records the comparison of one of `partitions`.
@@ -58,16 +64,33 @@ pub(crate) trait Procedure: Send {
     async fn fail(&mut self, error: &RestoreError) -> Result<bool, RestoreError>;
 }
 
+/// The errors since the last step that succeeded.
+#[derive(Default)]
+struct Retries {
+    failing_since: Option<rt::Instant>,
+}
+
+impl Retries {
+    fn allow(&mut self, error: &RestoreError, timeout: Duration, has_deadline: bool) -> bool {
+        if has_deadline && error.is_store_outage() {
+            self.failing_since = None;
+            return true;
+        }
+        let failing_for = self.failing_since.get_or_insert_with(rt::now).elapsed();
+        error.is_transient() && failing_for < timeout
+    }
+}
+
 pub(crate) struct Driver<P> {
     node: Arc<Restores>,
     term: u64,
     procedure: P,
-    failing_since: Option<rt::Instant>,
+    retries: Retries,
 }
 
 impl<P: Procedure> Driver<P> {
     pub fn new(node: Arc<Restores>, term: u64, procedure: P) -> Self {
-        Driver { node, term, procedure, failing_since: None }
+        Driver { node, term, procedure, retries: Retries::default() }
     }
 
     /// Takes one step, and returns whether the next one is due at once. After an error, the caller backs off.
@@ -75,15 +98,15 @@ impl<P: Procedure> Driver<P> {
         let result = match self.execute().await {
             Ok(is_due) => is_due,
             Err(error) => {
-                let failing_for = self.failing_since.get_or_insert_with(rt::now).elapsed();
-                let is_retried = error.is_transient() && failing_for < P::RETRY_TIMEOUT;
+                let has_deadline = self.procedure.has_deadline();
+                let is_retried = self.retries.allow(&error, P::RETRY_TIMEOUT, has_deadline);
                 if is_retried || !self.procedure.fail(&error).await? {
                     return Err(error);
                 }
                 false
             }
         };
-        self.failing_since = None;
+        self.retries = Retries::default();
         Ok(result)
     }
 
@@ -108,5 +131,49 @@ impl<P: Procedure> Driver<P> {
             }
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::ObjectError;
+    use crate::restore::error::unavailable;
+    use object_store::Error;
+
+    const TIMEOUT: Duration = Duration::from_secs(120);
+
+    fn of_store(text: &'static str) -> RestoreError {
+        ObjectError::Store(Error::Generic { store: "S3", source: text.into() }).into()
+    }
+
+    async fn outlasts_timeout(error: RestoreError, has_deadline: bool) -> bool {
+        let mut retries = Retries::default();
+        assert!(retries.allow(&error, TIMEOUT, has_deadline));
+        rt::sleep(TIMEOUT).await;
+        retries.allow(&error, TIMEOUT, has_deadline)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_outage_of_the_store_is_left_to_the_deadline() {
+        for has_deadline in [false, true] {
+            for outage in [of_store("503 Slow Down"), ObjectError::Silent.into()] {
+                assert_eq!(outlasts_timeout(outage, has_deadline).await, has_deadline);
+            }
+        }
+        let denied = Error::PermissionDenied { path: "p".to_owned(), source: "403".into() };
+        let denied = ObjectError::Store(denied).into();
+        for other in [denied, of_store("InvalidObjectState"), unavailable("no leader")] {
+            assert!(!outlasts_timeout(other, true).await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outage_does_not_count_towards_the_timeout_of_other_errors() {
+        let mut retries = Retries::default();
+        for error in [unavailable("no leader"), of_store("503"), unavailable("no leader")] {
+            assert!(retries.allow(&error, TIMEOUT, true));
+            rt::sleep(TIMEOUT).await;
+        }
     }
 }

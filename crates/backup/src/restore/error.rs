@@ -1,6 +1,7 @@
 //! Why a table cannot be restored or compared.
 
 use crate::objects::ObjectError;
+use crate::store::{is_denied, is_in_cold_storage};
 use crate::vaults::error::VaultError;
 use meridian_admin::backend::AdminError;
 use meridian_replica::control::control_client::ProposalError;
@@ -36,6 +37,16 @@ impl RestoreError {
             ) | RestoreError::Proposal(ProposalError::NotApplied | ProposalError::Unknown)
                 | RestoreError::Unavailable(_)
         )
+    }
+
+    /// Whether an object store fails or is silent, as opposed to refusing the request.
+    pub(crate) fn is_store_outage(&self) -> bool {
+        match self {
+            RestoreError::Object(ObjectError::Store(error)) => {
+                !is_denied(error) && !is_in_cold_storage(error)
+            }
+            error => matches!(error, RestoreError::Object(ObjectError::Silent)),
+        }
     }
 }
 

@@ -8,9 +8,11 @@ use crate::restore::tables::Requester;
 use async_trait::async_trait;
 use meridian_admin::backend::RestoreKind;
 use meridian_admin::types::Comparison;
+use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, RegionState, RestoreJob, RestoreJobChange, RestoreStep};
 use meridian_control::table::TableStatus;
+use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
 use meridian_replica::tasks::subtasks::Subtasks;
@@ -20,7 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 pub struct RestoreJobs {
     node: Arc<Restores>,
@@ -52,13 +55,18 @@ impl RegionTask for RestoreJobs {
 async fn run(node: Arc<Restores>, term: u64, number: u64) {
     let job = Job { state: node.control.region_state(), node: Arc::clone(&node), term, number };
     let mut driver = Driver::new(node, term, job);
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         match driver.advance().await {
-            Ok(true) => {}
-            Ok(false) => rt::sleep(POLL_INTERVAL).await,
+            Ok(is_due) => {
+                backoff.reset();
+                if !is_due {
+                    rt::sleep(POLL_INTERVAL).await;
+                }
+            }
             Err(error) => {
                 tracing::warn!(job = number, %error, "a step of a restore job failed");
-                rt::sleep(RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
         }
     }
@@ -102,6 +110,10 @@ impl Job {
 #[async_trait]
 impl Procedure for Job {
     const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+
+    fn has_deadline(&self) -> bool {
+        self.node.feature_level().allows(Feature::Cancellation)
+    }
 
     async fn next_step(&mut self) -> Result<Step, RestoreError> {
         self.state = self.node.control.region_state();
