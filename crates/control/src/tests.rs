@@ -10,6 +10,7 @@ mod fencing_samples;
 mod model;
 mod restore_jobs;
 mod succession_samples;
+mod takeover_samples;
 
 use crate::feature_level::FeatureLevel;
 use crate::global::{self, GlobalState, RegionStatus};

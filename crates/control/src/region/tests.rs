@@ -48,6 +48,22 @@ pub(crate) fn placed(parts: u32, voters: &[u64]) -> Vec<PartitionPlacement> {
     KeyRange::full().split_evenly(parts).into_iter().map(place).collect()
 }
 
+pub(crate) fn bucket_place() -> BucketPlace {
+    BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: Some("p".to_owned()) }
+}
+
+pub(crate) fn export_request(token: Option<&str>) -> ExportRequest {
+    ExportRequest {
+        token: token.map(str::to_owned),
+        to: bucket_place(),
+        sse_algorithm: None,
+        sse_key: None,
+        scope: ExportScope::Full { at_ms: None },
+        format: ExportFormat::DynamoDbJson,
+        filter: None,
+    }
+}
+
 pub(crate) fn restore_source() -> RestoreSource {
     RestoreSource {
         owner: None,

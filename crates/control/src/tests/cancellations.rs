@@ -1,9 +1,9 @@
-//! Aborted backups, exports and imports under delayed commands, and the notes on operations.
+//! Aborted backups, copies, exports and imports under delayed commands, and the notes on operations.
 
 use super::check;
 use crate::changes::Changed;
 use crate::global::operations::{Outcome, REPEATABLE_MS};
-use crate::region::tests::{Region, definition, placed};
+use crate::region::tests::{Region, definition, export_request, placed};
 use crate::region::*;
 use crate::table::TableStatus;
 use meridian_base::{BackupId, TableId};
@@ -24,15 +24,7 @@ fn backup() -> [Command; 2] {
 }
 
 fn export(table: TableId) -> [Command; 3] {
-    let request = ExportRequest {
-        token: None,
-        to: place(),
-        sse_algorithm: None,
-        sse_key: None,
-        scope: ExportScope::Full { at_ms: None },
-        format: ExportFormat::DynamoDbJson,
-        filter: None,
-    };
+    let request = ExportRequest { to: place(), ..export_request(None) };
     [
         ExportCommand::Start { id: JOB, table, request },
         ExportCommand::Writing { id: JOB, partitions: [16].into() },
@@ -68,15 +60,13 @@ fn filled() -> Command {
     })
 }
 
+fn early_end(at_ms: u64) -> EarlyEnd {
+    let (region, outcome) = ("r".to_owned(), Outcome::Cancelled);
+    EarlyEnd { region, started_ms: None, at_ms, outcome, is_reversal: false }
+}
+
 fn ended(id: &str, at_ms: u64) -> Command {
-    let end = EarlyEnd {
-        region: "r".to_owned(),
-        started_ms: None,
-        at_ms,
-        outcome: Outcome::Cancelled,
-        is_reversal: false,
-    };
-    Command::Note(OperationNote::Ended { id: id.to_owned(), end })
+    Command::Note(OperationNote::Ended { id: id.to_owned(), end: early_end(at_ms) })
 }
 
 fn stalled(id: &str) -> Command {
@@ -194,4 +184,26 @@ fn cancellations_match_their_samples() {
     check("cancellation-commands-1", sample, &commands);
     let sample = include_bytes!("../../samples/cancellation-state-1.bin");
     check("cancellation-state-1", sample, &[region.state]);
+}
+
+#[test]
+fn aborted_copies_and_retries_match_their_samples() {
+    let (mut region, [create, abort]) = (Region::with_nodes(3), backup());
+    let vault = || "v".to_owned();
+    let end = EarlyEnd { is_reversal: true, ..early_end(1) };
+    let commands = [
+        Command::Run(RunCommand::AbortCopy { backup: BACKUP, vault: vault(), at_ms: 6 }),
+        Command::Note(OperationNote::Ended { id: "a".to_owned(), end }),
+        Command::Run(RunCommand::CopyCleaned { backup: BACKUP, vault: vault(), quiet_ms: 600_006 }),
+        Command::Note(OperationNote::Superseded { id: "a".to_owned(), at_ms: 1 }),
+    ];
+    let sample = include_bytes!("../../samples/aborted-copy-commands-1.bin");
+    check("aborted-copy-commands-1", sample, &commands);
+    region.active_table("t");
+    let copy = Command::Run(RunCommand::Copy { backup: BACKUP, vault: vault() });
+    for command in [create, copy, commands[0].clone(), commands[1].clone(), abort] {
+        region.done(command);
+    }
+    let sample = include_bytes!("../../samples/aborted-copy-state-1.bin");
+    check("aborted-copy-state-1", sample, &[region.state]);
 }

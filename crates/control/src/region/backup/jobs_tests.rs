@@ -1,6 +1,6 @@
 //! Tests of exports and imports in the region group's state.
 
-use crate::region::tests::{Region, create, definition, placed};
+use crate::region::tests::{Region, bucket_place, create, definition, export_request, placed};
 use crate::region::*;
 use crate::stored::Stored;
 
@@ -10,22 +10,6 @@ fn id(at_ms: u64) -> JobId {
     JobId { at_ms, random: 7 }
 }
 
-fn place() -> BucketPlace {
-    BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: Some("p".to_owned()) }
-}
-
-fn export_request(token: Option<&str>) -> ExportRequest {
-    ExportRequest {
-        token: token.map(str::to_owned),
-        to: place(),
-        sse_algorithm: None,
-        sse_key: None,
-        scope: ExportScope::Full { at_ms: None },
-        format: ExportFormat::DynamoDbJson,
-        filter: None,
-    }
-}
-
 fn export(table: TableId, at_ms: u64, request: ExportRequest) -> Command {
     Command::Export(ExportCommand::Begin { id: id(at_ms), table, request })
 }
@@ -33,7 +17,7 @@ fn export(table: TableId, at_ms: u64, request: ExportRequest) -> Command {
 fn import_request(table: &str, token: Option<&str>) -> ImportRequest {
     ImportRequest {
         token: token.map(str::to_owned),
-        from: place(),
+        from: bucket_place(),
         format: ImportFormat::Csv { delimiter: Some(';'), header: Some(vec!["a".to_owned()]) },
         compression: ImportCompression::Zstd,
         table_name: table.to_owned(),
