@@ -136,7 +136,7 @@ async fn delete_copies(node: Arc<Archive>, vault: String, deleted: DeletedCopies
                 continue;
             }
             match node.delete_copy(&vault, backup).await {
-                Ok(()) => {
+                Ok(_) => {
                     deleted.lock().insert((backup.id, vault.clone()));
                 }
                 Err(error) => {

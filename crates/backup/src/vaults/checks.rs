@@ -105,6 +105,7 @@ async fn audit_copy(node: &Archive, vault: &str, id: BackupId) -> Result<(), Vau
             node.record_loss(vault, id).await?;
         }
     } else if !backup.copies.contains_key(vault)
+        && !backup.aborted_copies.contains_key(vault)
         && as_put(verify(&copy, backup.at_ms).await)?.is_ok()
     {
         // It was forgotten while the vault only seemed empty, as a mount point without its mount does.

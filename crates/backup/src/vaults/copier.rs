@@ -5,11 +5,12 @@
 //! - The objects of a copy depend only on the backup, so an attempt continues where any earlier one stopped.
 //! - Every object is authenticated as it is read, so damage in the archive never reaches a vault.
 //! - Nothing is copied while objects of an aborted copy may remain, because their data key may already be deleted.
+//! - One task copies to a vault and cleans it in turn, so a deletion never overlaps the next copy of its backup.
 //!
 //! Tested by `cluster_tests/backup/vaults.rs` and `cluster_tests/cancellation`.
 
 use super::error::VaultError;
-use super::{checks, holds_items, verify};
+use super::{Deletion, checks, holds_items, verify};
 use crate::archive::Archive;
 use crate::objects::{OBJECT_BYTES, ObjectError};
 use crate::restore::reading::backup_objects;
@@ -24,7 +25,7 @@ use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ impl RegionTask for Copier {
 
 async fn fill(node: Arc<Archive>, vault: String) {
     let mut backoff = Backoff::new(POLL_INTERVAL, BACKOFF_MAX);
-    let mut swept = BTreeSet::new();
+    let mut swept = BTreeMap::new();
     loop {
         let is_clean = clean(&node, &vault, &mut swept).await;
         let state = node.control.region_state();
@@ -107,42 +108,52 @@ async fn fill(node: Arc<Archive>, vault: String) {
 }
 
 /// Deletes the objects of aborted copies at once, and again when no upload can be in flight. `swept` holds those that
-/// were deleted once. Returns whether every deletion succeeded.
-async fn clean(node: &Archive, vault: &str, swept: &mut BTreeSet<BackupId>) -> bool {
-    let mut aborted: Vec<(BackupRecord, u64)> = Vec::new();
-    for backup in node.control.region_state().all_backups().values() {
-        if let Some(quiet_ms) = backup.aborted_copies.get(vault) {
-            aborted.push((backup.clone(), *quiet_ms));
-        }
-    }
-    let mut is_clean = true;
-    for (backup, quiet_ms) in aborted {
-        let (id, is_early) = (backup.id, node.options.clock.now_ms() < quiet_ms);
-        if is_early && swept.contains(&id) {
+/// were deleted once, with the time of their second deletion. Returns whether every deletion succeeded.
+async fn clean(node: &Archive, vault: &str, swept: &mut BTreeMap<BackupId, u64>) -> bool {
+    let (state, mut is_clean) = (node.control.region_state(), true);
+    swept.retain(|id, _| state.all_backups().contains_key(id));
+    for backup in state.all_backups().values() {
+        let Some(&quiet_ms) = backup.aborted_copies.get(vault) else { continue };
+        let is_early = node.options.clock.now_ms() < quiet_ms;
+        if is_early && swept.get(&backup.id) == Some(&quiet_ms) {
             continue;
         }
-        if let Err(error) = node.delete_copy(vault, &backup).await {
-            tracing::warn!(backup = id.0, vault, %error, "cannot delete an aborted copy; retrying");
-            is_clean = false;
-            continue;
-        }
-        if is_early {
-            swept.insert(id);
+        let outcome = if is_early {
+            node.delete_copy(vault, backup).await.map(|_| _ = swept.insert(backup.id, quiet_ms))
         } else {
-            swept.remove(&id);
-            let cleaned = RunCommand::CopyCleaned { backup: id, vault: vault.to_owned(), quiet_ms };
-            let command = Command::Run(cleaned);
-            is_clean &= node.propose_to_region(&command).await.is_ok();
+            finish_cleaning(node, vault, backup, quiet_ms).await
+        };
+        if let Err(error) = outcome {
+            tracing::warn!(backup = backup.id.0, vault, %error, "cannot delete an aborted copy; retrying");
+            is_clean = false;
         }
     }
     is_clean
+}
+
+async fn finish_cleaning(
+    node: &Archive,
+    vault: &str,
+    record: &BackupRecord,
+    quiet_ms: u64,
+) -> Result<(), VaultError> {
+    let backup = record.id;
+    if node.delete_copy(vault, record).await? == Deletion::FoundComplete && !record.deleting {
+        tracing::info!(backup = backup.0, vault, "an aborted copy is kept, because it is complete");
+        let command = Command::Run(RunCommand::Copy { backup, vault: vault.to_owned() });
+        node.propose_to_region(&command).await?;
+    }
+    let cleaned = RunCommand::CopyCleaned { backup, vault: vault.to_owned(), quiet_ms };
+    Ok(node.propose_to_region(&Command::Run(cleaned)).await?)
 }
 
 async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
     let mut state = node.control.watch_region();
     let is_withdrawn = |state: &Arc<RegionState>| {
         let record = state.all_backups().get(&backup.id);
-        record.is_none_or(|it| it.deleting || it.aborted_copies.contains_key(vault))
+        record.is_none_or(|it| {
+            it.deleting || !it.copies.contains_key(vault) || it.aborted_copies.contains_key(vault)
+        })
     };
     let outcome = tokio::select! {
         biased;

@@ -30,6 +30,14 @@ use std::collections::BTreeSet;
 
 const PROBES_AT_ONCE: usize = 16;
 
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    /// Every object that can be deleted is gone.
+    Ended,
+    /// Nothing was deleted, because the copy is complete although its record says otherwise.
+    FoundComplete,
+}
+
 impl Archive {
     pub(crate) fn vault_store(&self, vault: &str) -> Result<Store, VaultError> {
         self.store(Some(vault)).map(|(store, _)| store).ok_or_else(|| self.unusable(vault))
@@ -88,7 +96,7 @@ impl Archive {
         &self,
         vault: &str,
         backup: &BackupRecord,
-    ) -> Result<(), VaultError> {
+    ) -> Result<Deletion, VaultError> {
         let objects = match self.copy_in(vault, backup.id) {
             Err(VaultError::Unconfigured { .. }) => {
                 tracing::warn!(
@@ -96,14 +104,19 @@ impl Archive {
                     backup = backup.id.0,
                     "a copy is not deleted, because its vault is not configured"
                 );
-                return Ok(());
+                return Ok(Deletion::Ended);
             }
             objects => objects?,
         };
         let metas = objects.list("meta").await?;
-        // The record calls for removing an unfinished copy, but the vault has a complete one.
-        if !backup.is_in(vault) && !metas.is_empty() {
-            return Ok(());
+        // The record calls for removing an unfinished copy, but the vault may have a complete one. The meta object
+        // of an aborted copy is no proof, because it can arrive after the other objects were deleted.
+        if !backup.is_in(vault)
+            && !metas.is_empty()
+            && (!backup.aborted_copies.contains_key(vault)
+                || as_put(verify(&objects, backup.at_ms).await)?.is_ok())
+        {
+            return Ok(Deletion::FoundComplete);
         }
         let deleted = async {
             objects.delete(&metas).await?;
@@ -116,10 +129,10 @@ impl Archive {
                     backup = backup.id.0,
                     "a copy remains in its vault, which denies deletion"
                 );
-                Ok(())
             }
-            outcome => Ok(outcome?),
+            outcome => outcome?,
         }
+        Ok(Deletion::Ended)
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) fn is_superseded(node: &Node, entries: &[Entry], id: &str, end: &Earl
 
 fn has_result(node: &Node, id: &str, end: &EarlyEnd) -> bool {
     let (global, state) = (node.control.global_state(), node.control.region_state());
-    let parts = Vec::from_iter(id.split('/'));
+    let parts = Vec::from_iter(id.splitn(4, '/'));
     match parts[..] {
         [verb, _, name, index] if verb == Kind::AddIndex.verb() => {
             let index = state.tables().get(name).and_then(|table| table.index(index));

@@ -1,5 +1,6 @@
 //! Operations that make no progress are reported, and then given up unless an outage explains it.
 
+use super::copies::await_empty_vault;
 use super::jobs::{object_count, start_bulk_put};
 use super::members::{assert_no_replica, request_replica};
 use super::stage::Stage;
@@ -9,6 +10,7 @@ use crate::cluster_tests::backup::backups::begin_backup;
 use crate::cluster_tests::backup::jobs::{
     begin_export, begin_import, export_of, exported, import_of, imported,
 };
+use crate::cluster_tests::backup::vaults::{back_up, request_copy};
 use crate::cluster_tests::harness::faulty_store::Fault;
 use crate::cluster_tests::harness::testing::{Cluster, eventually, pause_replication};
 use meridian_admin::types::OperationState;
@@ -23,6 +25,12 @@ const DEADLINE: Duration = Duration::from_secs(5);
 async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
     let stage = Stage::start(DEADLINE).await;
     let node = stage.node();
+    // The backup that is copied must not be given up on a busy machine.
+    stage.suspend("operation deadlines").await;
+    let copied = back_up(node, "copied").await;
+    stage.resume("operation deadlines");
+    stage.vault.set(Fault::Rejects("/watermark"));
+    request_copy(node, copied).await;
     stage.archive.set(Fault::Rejects("watermark"));
     let backup = begin_backup(node, "stalled").await;
     restore_missing_objects(node).await;
@@ -40,7 +48,9 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
     })
     .await;
     change_leader(&stage.nodes(), super::REGION).await;
-    for kind in [Kind::Backup, Kind::Restore, Kind::Export, Kind::Import, Kind::BulkPut] {
+    for kind in
+        [Kind::Backup, Kind::CopyBackup, Kind::Restore, Kind::Export, Kind::Import, Kind::BulkPut]
+    {
         let failed =
             listed(node, |it| it.id.starts_with(kind.verb()) && it.state == OperationState::Failed)
                 .await;
@@ -62,6 +72,7 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
     stage.release();
     eventually("the backup's objects are deleted", async || object_count(node, backup).await == 0)
         .await;
+    await_empty_vault(&stage).await;
     stage.fleet.stop().await;
 }
 

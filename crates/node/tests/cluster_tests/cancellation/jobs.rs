@@ -1,13 +1,13 @@
 //! The phases of backups, their copies, exports, imports and bulk puts.
 
 use super::await_state;
+use super::copies::{self, CopyPhase};
 use super::stage::Stage;
 use super::tables::indexed_definition;
 use crate::cluster_tests::backup::backups::begin_backup;
 use crate::cluster_tests::backup::jobs::{
     begin_export, begin_import, export_of, exported, import_of, imported,
 };
-use crate::cluster_tests::backup::vaults::{back_up, request_copy};
 use crate::cluster_tests::harness::faulty_store::Fault;
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, strong_get,
@@ -31,7 +31,7 @@ pub enum JobPhase {
     BackupCopying,
     BackupFinishing,
     BackupOfDeletedTable,
-    CopyUploading,
+    VaultCopy(CopyPhase),
     ExportQueued,
     ExportWriting,
     ExportWritingChanges,
@@ -51,7 +51,7 @@ pub async fn check(stage: &Stage, kind: Kind, phase: JobPhase) {
     let cancelled = match phase {
         BackupCopying | BackupFinishing => Some(backup(stage, phase).await),
         BackupOfDeletedTable => last_backup(stage).await,
-        CopyUploading => Some(copy(stage).await),
+        VaultCopy(phase) => Some(copies::cancel(stage, phase).await),
         ExportQueued | ExportWriting | ExportWritingChanges => Some(export(stage, phase).await),
         ImportQueued | ImportLoading | ImportIndexing => Some(import(stage, phase).await),
         ImportFilled => filled_import(stage).await,
@@ -85,19 +85,6 @@ async fn backup(stage: &Stage, phase: JobPhase) -> String {
     // A new leader deletes the objects again, as the cleaner does when no upload can be in flight.
     super::change_leader(&stage.nodes(), super::REGION).await;
     eventually("its objects are deleted", async || object_count(node, backup).await == 0).await;
-    id
-}
-
-async fn copy(stage: &Stage) -> String {
-    let node = stage.node();
-    let backup = back_up(node, "copied").await;
-    stage.vault.set(Fault::Rejects("/watermark"));
-    request_copy(node, backup).await;
-    eventually("it has objects", async || !stage.vault.names("/base/").await.is_empty()).await;
-    let id = stage.cancel(Kind::CopyBackup).await;
-    eventually("its objects are deleted", async || stage.vault.names("").await.is_empty()).await;
-    let state = node.control.region_state();
-    assert!(state.all_backups()[&backup].copies.is_empty());
     id
 }
 

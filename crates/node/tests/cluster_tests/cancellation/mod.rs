@@ -2,6 +2,7 @@
 //!
 //! A new [`Kind`] does not compile until [`phases`] has its rows.
 
+mod copies;
 mod deadlines;
 mod jobs;
 mod members;
@@ -10,6 +11,7 @@ mod stage;
 pub(super) mod tables;
 
 use crate::cluster_tests::harness::testing::{answered, eventually};
+use copies::CopyPhase;
 use jobs::JobPhase;
 use members::{NodePhase, RegionPhase};
 use meridian_admin::backend::AdminError;
@@ -37,12 +39,12 @@ enum Phase {
 }
 
 fn phases(kind: Kind) -> Vec<Phase> {
-    use {JobPhase::*, NodePhase::*, RegionPhase::*, TablePhase::*};
+    use {CopyPhase::*, JobPhase::*, NodePhase::*, RegionPhase::*, TablePhase::*};
     let jobs = |all: &[JobPhase]| all.iter().copied().map(Phase::Job).collect();
     let tables = |all: &[TablePhase]| all.iter().copied().map(Phase::Table).collect();
     match kind {
         Kind::Backup => jobs(&[BackupCopying, BackupFinishing, BackupOfDeletedTable]),
-        Kind::CopyBackup => jobs(&[CopyUploading]),
+        Kind::CopyBackup => jobs(&[Queued, Uploading, Finishing, AwaitingCleanup].map(VaultCopy)),
         Kind::Export => jobs(&[ExportQueued, ExportWriting, ExportWritingChanges]),
         Kind::Import => jobs(&[ImportQueued, ImportLoading, ImportIndexing, ImportFilled]),
         Kind::BulkPut => jobs(&[BulkPutQueued, BulkPutLoading]),

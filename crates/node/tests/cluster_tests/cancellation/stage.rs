@@ -15,8 +15,14 @@ use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-const SUSPENDABLE: [&str; 5] =
-    ["planner", "table operations", "restore jobs", "exports and imports", "node lifecycles"];
+const SUSPENDABLE: [&str; 6] = [
+    "planner",
+    "table operations",
+    "restore jobs",
+    "exports and imports",
+    "node lifecycles",
+    "vault copies",
+];
 
 pub struct Stage {
     pub fleet: Fleet,

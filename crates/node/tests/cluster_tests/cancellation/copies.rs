@@ -1,0 +1,148 @@
+//! The phases of a copy to a vault, and what becomes of its objects after a cancellation.
+
+use super::stage::Stage;
+use super::{await_state, change_leader, listed, running};
+use crate::cluster_tests::backup::archive::content;
+use crate::cluster_tests::backup::catalogue::restored;
+use crate::cluster_tests::backup::vaults::{back_up, cluster, copies, fill, request_copy};
+use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
+use crate::cluster_tests::harness::testing::{answered, change, eventually};
+use meridian_admin::backend::{ArchivedSource, RestoreKind};
+use meridian_admin::types::OperationState;
+use meridian_api::backend::Backend;
+use meridian_base::BackupId;
+use meridian_control::region::{BackupRecord, Command, LATE_UPLOADS_MS, RunCommand};
+use meridian_node::Node;
+use meridian_node::admin::operations::{Kind, cancel_operation, list_operations};
+use object_store::ObjectStoreExt;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyPhase {
+    Queued,
+    Uploading,
+    Finishing,
+    /// It was requested again after a cancellation.
+    AwaitingCleanup,
+}
+
+fn record(node: &Node, backup: BackupId) -> Option<BackupRecord> {
+    node.control.region_state().all_backups().get(&backup).cloned()
+}
+
+/// Returns the operation's id.
+pub async fn cancel(stage: &Stage, phase: CopyPhase) -> String {
+    let (node, vault) = (stage.node(), &stage.vault);
+    let backup = back_up(node, &format!("{phase:?}")).await;
+    if phase == CopyPhase::Queued {
+        stage.suspend("vault copies").await;
+    }
+    let (rejected, last) = match phase {
+        CopyPhase::Finishing => ("/meta", "/watermark"),
+        _ => ("/watermark", "/base/"),
+    };
+    vault.set(Fault::Rejects(rejected));
+    request_copy(node, backup).await;
+    if phase != CopyPhase::Queued {
+        eventually("it has objects", async || !vault.names(last).await.is_empty()).await;
+    }
+    if phase == CopyPhase::AwaitingCleanup {
+        let id = running(node, Kind::CopyBackup).await.id;
+        let is_aborted = || record(node, backup).unwrap().copies.is_empty();
+        change(async || cancel_operation(node, &id).await, is_aborted).await;
+        request_copy(node, backup).await;
+        listed(node, |it| it.id == id && it.progress.contains("waiting for an aborted copy")).await;
+    }
+    let id = stage.cancel(Kind::CopyBackup).await;
+    await_empty_vault(stage).await;
+    eventually("the request is withdrawn", async || {
+        record(node, backup).is_some_and(|it| it.is_available() && it.copies.is_empty())
+    })
+    .await;
+    id
+}
+
+pub async fn await_empty_vault(stage: &Stage) {
+    // A new leader deletes the objects again, as the copier does when no upload can be in flight.
+    change_leader(&stage.nodes(), super::REGION).await;
+    eventually("the vault is empty", async || stage.vault.names("").await.is_empty()).await;
+}
+
+/// Cancels a copy whose completion the region does not know of. The vault must be unavailable.
+async fn cancel_unrecorded(node: &Node, backup: BackupId) {
+    let lost = Command::Run(RunCommand::CopyLost { backup, vault: "far".to_owned() });
+    let _ = answered(async || node.control.region(&lost).await).await;
+    eventually("the copy is forgotten", async || record(node, backup).unwrap().copies.is_empty())
+        .await;
+    request_copy(node, backup).await;
+    let id = running(node, Kind::CopyBackup).await.id;
+    answered(async || cancel_operation(node, &id).await).await;
+    await_state(node, &id, OperationState::Cancelled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_uploads_of_a_cancelled_copy_are_deleted_unless_they_complete_it() {
+    let vault = Arc::new(FaultyStore::new());
+    let region = cluster(7, &vault).await;
+    let node = region.node(1);
+    let written = fill(node).await;
+    let is_copied = |backup| record(node, backup).is_some_and(|it| it.is_in("far"));
+    let mut all = Vec::new();
+    for name in ["complete", "repeated", "deleted"] {
+        let backup = back_up(node, name).await;
+        request_copy(node, backup).await;
+        all.push(backup);
+    }
+    eventually("they are copied", async || all.iter().all(|it| is_copied(*it))).await;
+    let (complete, repeated, deleted) = (all[0], all[1], all[2]);
+    let (metas, uploads) = (vault.names("/meta").await, vault.puts("/base/"));
+    let folders = metas.iter().map(|it| it.as_ref().split_once("meta").unwrap().0);
+    let folders = Vec::from_iter(folders);
+    let mut late = Vec::new();
+    for meta in &metas[1..] {
+        late.push((meta, vault.get(meta).await.unwrap().bytes().await.unwrap()));
+    }
+
+    vault.set(Fault::Refuses);
+    for backup in &all {
+        cancel_unrecorded(node, *backup).await;
+    }
+    for folder in &folders[1..] {
+        vault.lose(&vault.names(&format!("{folder}keys")).await[0]).await;
+    }
+    vault.set(Fault::None);
+    for folder in &folders[1..] {
+        eventually("its objects are deleted", async || vault.names(folder).await.is_empty()).await;
+    }
+    for (meta, bytes) in late {
+        vault.put(meta, bytes.into()).await.unwrap();
+    }
+    request_copy(node, repeated).await;
+    let is_deleting = || record(node, deleted).unwrap().deleting;
+    change(async || node.delete_backup(deleted).await, is_deleting).await;
+    assert_eq!(vault.puts("/base/"), uploads);
+
+    let uploads = vault.puts(folders[0]);
+    region.pass(LATE_UPLOADS_MS).await;
+    eventually("two are copied", async || is_copied(complete) && is_copied(repeated)).await;
+    eventually("the third is gone", async || record(node, deleted).is_none()).await;
+    assert_eq!(vault.puts(folders[0]), uploads);
+    assert!(vault.names(folders[2]).await.is_empty());
+    assert_eq!(copies(node).await, [complete.0, repeated.0]);
+    let operations = list_operations(node).await.operations;
+    let shown = Vec::from_iter(operations.iter().filter(|it| it.id.starts_with("copy-backup/")));
+    assert!(
+        matches!(shown[..], [it] if it.id.ends_with(&format!("/{}/far", deleted.0))),
+        "{shown:?}"
+    );
+    let source = ArchivedSource {
+        source: repeated.0.to_string(),
+        is_backup: true,
+        cluster: None,
+        region: None,
+        vault: Some("far".to_owned()),
+    };
+    restored(node, source, "again", None, RestoreKind::Usual).await;
+    assert_eq!(content(node, "again", &written).await, written);
+    region.stop().await;
+}
