@@ -4,6 +4,7 @@
 use crate::cluster::hosts::host::{BUCKET, Host};
 use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::Session;
+use crate::cluster::operator::tables::is_gone;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure, Route, values};
 use crate::cluster::workload::tables;
@@ -45,17 +46,8 @@ pub async fn run(world: Arc<World>) {
             rt::sleep(RESUME_TIME).await;
             expect(&operator, &mut client, &table, 0).await;
         }
-        let is_gone = || {
-            world.hosts_of(world.plan.home).iter().all(|host| host.is_ready())
-                && world.table(world.plan.home, &table).is_none()
-        };
-        ensure(
-            &operator,
-            &mut client,
-            (Operation::DeleteTable, json!({"TableName": table})),
-            is_gone,
-        )
-        .await;
+        let request = (Operation::DeleteTable, json!({"TableName": table}));
+        ensure(&operator, &mut client, request, || is_gone(&world, world.plan.home, &table)).await;
         operator.pause(0, 8_000).await;
     }
 }

@@ -127,7 +127,7 @@ pub(super) fn was_restore_cancelled(world: &World, region: usize, name: &str) ->
         && is_gone(world, region, name)
 }
 
-fn is_gone(world: &World, region: usize, name: &str) -> bool {
+pub(super) fn is_gone(world: &World, region: usize, name: &str) -> bool {
     world.hosts_of(region).iter().all(|host| host.is_ready()) && world.table(region, name).is_none()
 }
 

@@ -7,7 +7,7 @@ pub mod plan;
 mod restores;
 pub mod retention;
 
-use crate::cluster::hosts::host::Host;
+use crate::cluster::hosts::host::{Host, VAULT};
 use crate::cluster::hosts::object_store::SimStore;
 use crate::cluster::operator::jobs::{await_response, insist};
 use crate::cluster::operator::requests::enable_recovery;
@@ -20,6 +20,7 @@ use crate::cluster::workload::tables::ACCOUNTS;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_base::TableId;
+use meridian_control::region::BackupRecord;
 use meridian_wire::Operation;
 use object_store::path::Path;
 use restores::Source;
@@ -30,6 +31,13 @@ const HISTORY_ACTIONS: [Event; 2] = [Event::PointInTimeRestore, Event::Export];
 
 fn has_recovery(world: &World) -> bool {
     HISTORY_ACTIONS.iter().any(|action| world.plan.enables(*action))
+}
+
+/// Whether the operator has cancelled the copy of a backup of the home region. A request that was repeated after the
+/// cancellation waits for longer than a run lasts.
+fn was_copy_cancelled(world: &World, backup: &BackupRecord) -> bool {
+    let id = format!("copy-backup/{}/{}/{VAULT}", REGIONS[world.plan.home], backup.id.0);
+    world.was_cancellation_requested(&id) && backup.aborted_copies.contains_key(VAULT)
 }
 
 /// Enables recovery for [`ACCOUNTS`] before its first write, if the plan needs it.

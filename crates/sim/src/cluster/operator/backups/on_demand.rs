@@ -1,8 +1,8 @@
 //! The life of an on-demand backup. The property `backups`: it holds every transfer that was acknowledged before its
 //! request, and its copy outlives it. The property `retention`: nothing of a deleted backup remains.
 
-use super::Archivist;
 use super::restores::Source;
+use super::{Archivist, was_copy_cancelled};
 use crate::cluster::hosts::host::VAULT;
 use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::decode;
@@ -44,10 +44,8 @@ impl Archivist {
     pub(super) async fn cycle_backup(&mut self, acknowledged: &Acknowledged) {
         let receipts = acknowledged.receipts();
         let (backup, arn) = self.create_backup().await;
-        let is_copied = self.has_level(3) && self.operator.dice.chance(400);
-        if is_copied {
-            self.copy(&backup).await;
-        }
+        let wants_copy = self.has_level(3) && self.operator.dice.chance(400);
+        let is_copied = wants_copy && self.copy(&backup).await;
         self.expect_receipts(&Source::Backup(backup.clone(), arn.clone()), &receipts).await;
         let world = Arc::clone(&self.world);
         let is_deleted = || {
@@ -56,6 +54,13 @@ impl Archivist {
         };
         let request = (Operation::DeleteBackup, json!({"BackupArn": arn}));
         ensure(&self.operator, &mut self.client, request, is_deleted).await;
+        if wants_copy && !is_copied {
+            // The record stays until no upload of the cancelled copy can be in flight.
+            while !self.objects(&world.store, "backups", backup.id.0).is_empty() {
+                self.operator.wait(format!("{} still has objects", backup.name)).await;
+            }
+            return;
+        }
         self.await_removal(&backup).await;
         world.journal.count(Event::BackupDeleted);
         if is_copied {
@@ -131,16 +136,22 @@ impl Archivist {
         (Operation::ListBackups, json!({"TableName": self.table, "BackupType": "ALL"}))
     }
 
-    async fn copy(&mut self, backup: &BackupRecord) {
+    /// Returns false if the copy was cancelled.
+    async fn copy(&mut self, backup: &BackupRecord) -> bool {
         let request = CopyBackupRequest { backup: backup.id.0, vault: VAULT.to_owned() };
         self.await_report(AdminCall::CopyBackup(request), |_| true).await;
         while find(&self.world, |it| it.id == backup.id && it.is_in(VAULT)).is_none() {
+            let world = &self.world;
+            if find(world, |it| it.id == backup.id && was_copy_cancelled(world, it)).is_some() {
+                return false;
+            }
             self.operator.wait(format!("{} is not copied", backup.name)).await;
         }
         let region = REGIONS[self.world.plan.home];
         let contents = AdminCall::VaultContents { vault: VAULT.to_owned() };
         self.await_report(contents, |all| is_readable(all, region, backup) == Some(true)).await;
         self.world.journal.count(Event::BackupCopied);
+        true
     }
 
     /// Waits until the region has forgotten a backup. Nothing removes its objects after that.

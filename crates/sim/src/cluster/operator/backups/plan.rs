@@ -1,6 +1,7 @@
 //! A backup plan, with the property `backup-plan`: a region makes each run once, and its restore tests pass. The copy
 //! of a backup in the vault satisfies the property `restore`.
 
+use super::was_copy_cancelled;
 use crate::cluster::hosts::host::{Host, VAULT};
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::operator::tables::check_restored;
@@ -95,6 +96,7 @@ async fn restore_copy(operator: &mut Session) {
             it.backups().find(|one| one.run.is_some() && one.table_name == ITEMS).cloned()
         }) {
             Some(None) => return,
+            Some(Some(backup)) if was_copy_cancelled(&world, &backup) => return,
             Some(Some(backup)) if backup.is_in(VAULT) => break backup,
             _ => operator.wait("the backup is not copied").await,
         }
