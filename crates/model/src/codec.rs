@@ -201,13 +201,14 @@ fn read_set<T: Ord>(
     read: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<BTreeSet<T>, DecodeError> {
     let count = reader.len()?;
-    let mut set = BTreeSet::new();
+    // A set is built from sorted members in linear time.
+    let mut members = Vec::new();
     for _ in 0..count {
         let member = read(reader)?;
-        if set.last().is_some_and(|last| *last >= member) {
+        if members.last().is_some_and(|last| *last >= member) {
             return Err(DecodeError::Unknown("order of a set"));
         }
-        set.insert(member);
+        members.push(member);
     }
-    Ok(set)
+    Ok(BTreeSet::from_iter(members))
 }

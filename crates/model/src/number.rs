@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - `coefficient` has no trailing zero and at most 38 digits; zero is `(false, 0, 0)`.
+//! - `coefficient` has no trailing zero and at most 38 digits; zero is [`Number::ZERO`].
 //! - The first digit stands at a power of ten within -130..=125.
 //! - So derived equality is numeric equality.
 //!
@@ -14,6 +14,7 @@ pub(crate) mod tests;
 mod text;
 
 use std::cmp::Ordering;
+use std::sync::LazyLock;
 
 /// Most significant digits (AWS: Constraints, "Numbers").
 pub const DIGITS_MAX: u32 = 38;
@@ -52,11 +53,13 @@ pub struct Number {
     negative: bool,
     coefficient: u128,
     exponent: i16,
+    /// The number of digits of `coefficient`, which every comparison needs.
+    digits: u8,
 }
 
 impl Number {
     /// The number zero.
-    pub const ZERO: Number = Number { negative: false, coefficient: 0, exponent: 0 };
+    pub const ZERO: Number = Number { negative: false, coefficient: 0, exponent: 0, digits: 0 };
 
     /// Brings parts into canonical form and checks them against the limits.
     fn from_parts(
@@ -83,7 +86,8 @@ impl Number {
             return Err(NumberError::TooPrecise);
         }
         let exponent = i16::try_from(exponent).map_err(|_| NumberError::Overflow)?;
-        Ok(Number { negative, coefficient, exponent })
+        let digits = u8::try_from(digits).map_err(|_| NumberError::TooPrecise)?;
+        Ok(Number { negative, coefficient, exponent, digits })
     }
 
     /// The whole number at or below this one; none when it is negative or above `u64::MAX`.
@@ -129,7 +133,7 @@ impl Number {
 
     /// Counts the significant digits; zero has none.
     pub fn significant_digits(&self) -> u32 {
-        if self.is_zero() { 0 } else { digit_count(self.coefficient) }
+        u32::from(self.digits)
     }
 
     /// Counts the significant digits before and behind the decimal point.
@@ -141,8 +145,7 @@ impl Number {
 
     /// The power of ten of the first digit.
     fn magnitude(&self) -> i16 {
-        let digits = i16::try_from(self.significant_digits()).expect("at most 38 digits");
-        self.exponent + digits - 1
+        self.exponent + i16::from(self.digits) - 1
     }
 
     /// The number as an integer, if it is one that fits.
@@ -190,7 +193,7 @@ impl Number {
 
     /// The coefficient scaled to 38 digits, so that equal magnitudes compare by it.
     fn scaled(&self) -> u128 {
-        self.coefficient * 10u128.pow(DIGITS_MAX - self.significant_digits())
+        self.coefficient * power_of_ten(DIGITS_MAX - self.significant_digits())
     }
 
     fn cmp_absolute(&self, other: &Number) -> Ordering {
@@ -251,6 +254,16 @@ fn sum_of(negative: bool, coefficient: u128, exponent: i64) -> Result<Number, Nu
     })
 }
 
+/// `exponent` is at most [`DIGITS_MAX`].
+fn power_of_ten(exponent: u32) -> u128 {
+    static POWERS: LazyLock<Vec<u128>> =
+        LazyLock::new(|| (0..=DIGITS_MAX).map(|it| 10u128.pow(it)).collect());
+    POWERS.get(exponent as usize).copied().expect("a number has at most 38 digits")
+}
+
 fn digit_count(coefficient: u128) -> u32 {
-    coefficient.checked_ilog10().map_or(1, |log| log + 1)
+    // The logarithm of a `u128` is several times as expensive.
+    let log = u64::try_from(coefficient)
+        .map_or_else(|_| coefficient.checked_ilog10(), u64::checked_ilog10);
+    log.map_or(1, |log| log + 1)
 }

@@ -7,7 +7,7 @@
 
 use meridian_base::codec::{DecodeError, Reader};
 
-use super::{DIGITS_MAX, MAGNITUDE_MIN, Number};
+use super::{DIGITS_MAX, MAGNITUDE_MIN, Number, power_of_ten};
 
 const NEGATIVE: u8 = 1;
 const ZERO: u8 = 2;
@@ -25,16 +25,15 @@ impl Number {
         let flip = if self.negative { 0xff } else { 0 };
         let biased = i64::from(self.magnitude()) - MAGNITUDE_MIN;
         out.push(u8::try_from(biased).expect("256 powers of ten") ^ flip);
-        let mut rest = self.scaled();
-        for place in (0..DIGITS_MAX / 2).rev() {
-            if rest == 0 {
-                break;
-            }
-            let unit = 100u128.pow(place);
-            let pair = u8::try_from(rest / unit).expect("a pair is below 100");
+        // The pairs are produced from the last to the first. An odd number of digits is padded with a zero.
+        let (first, mut rest) =
+            (out.len(), self.coefficient * power_of_ten(self.significant_digits() % 2));
+        while rest > 0 {
+            let pair = u8::try_from(rest % 100).expect("a pair is below 100");
             out.push((pair + 1) ^ flip);
-            rest %= unit;
+            rest /= 100;
         }
+        out.split_at_mut(first).1.reverse();
         out.push(flip);
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{DIGITS_MAX, Number, NumberError};
+use super::{DIGITS_MAX, Number, NumberError, power_of_ten};
 
 /// Reads `[+-] digits [. digits] [e [+-] digits]` with at least one digit before the exponent.
 pub(super) fn parse(text: &str) -> Result<Number, NumberError> {
@@ -44,7 +44,7 @@ fn collect(
         digits = digits.saturating_add(zeros).saturating_add(1);
         too_precise |= digits > DIGITS_MAX;
         if !too_precise {
-            coefficient = coefficient * 10u128.pow(zeros + 1) + u128::from(byte - b'0');
+            coefficient = coefficient * power_of_ten(zeros + 1) + u128::from(byte - b'0');
         }
         zeros = 0;
     }

@@ -200,12 +200,14 @@ impl Values {
         if sent.is_empty() {
             self.note(ValueFault::EmptyNumberSet);
         }
-        let mut set = BTreeSet::new();
-        for text in &sent {
-            let number = self.number(text);
-            if !set.insert(number) {
-                self.note(ValueFault::DuplicateNumbers);
-            }
+        let valid = Vec::from_iter(sent.iter().map_while(|text| Number::parse(text).ok()));
+        let count = valid.len();
+        let set = BTreeSet::from_iter(valid);
+        if set.len() < count {
+            self.note(ValueFault::DuplicateNumbers);
+        }
+        if let Some(invalid) = sent.get(count) {
+            self.number(invalid);
         }
         Ok(AttributeValue::Ns(set))
     }
