@@ -14,7 +14,7 @@
 //! Tested beside the code and by the property tests of the log.
 
 use crate::{Disk, DiskFile};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -87,6 +87,11 @@ fn write(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
         contents.resize(end, 0);
     }
     contents[offset..end].copy_from_slice(bytes);
+}
+
+fn drop_unnamed(files: &mut BTreeMap<u64, FileState>, names: &BTreeMap<String, u64>) {
+    let named = BTreeSet::from_iter(names.values());
+    files.retain(|file, _| named.contains(file));
 }
 
 impl Default for SimDisk {
@@ -193,7 +198,7 @@ impl SimDisk {
                 };
             }
         }
-        files.retain(|file, _| names.values().any(|named| named == file));
+        drop_unnamed(files, names);
         drop(state);
         self
     }
@@ -346,7 +351,7 @@ impl Disk for SimDisk {
         state.may_sync()?;
         let State { names, durable_names, files, .. } = &mut *state;
         durable_names.clone_from(names);
-        files.retain(|file, _| names.values().any(|named| named == file));
+        drop_unnamed(files, names);
         Ok(())
     }
 }

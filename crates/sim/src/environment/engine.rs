@@ -149,6 +149,7 @@ impl SimEngine {
             let step = self.tree.compact();
             can_compact = matches!(step, Ok(true));
             self.checked_in_background(step.map(drop))?;
+            self.remove_obsolete_files()?;
         }
         while dice.chance(self.work_permille) {
             let done = match dice.below(20) {
@@ -166,6 +167,15 @@ impl SimEngine {
             self.checked_in_background(done)?;
         }
         Ok(())
+    }
+
+    fn remove_obsolete_files(&self) -> Result<(), StorageError> {
+        loop {
+            match self.tree.remove_obsolete_file() {
+                Ok(true) => {}
+                last => return self.checked_in_background(last.map(drop)),
+            }
+        }
     }
 
     /// As [`SimEngine::checked`], for work that is retried later.

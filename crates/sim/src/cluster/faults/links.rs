@@ -12,6 +12,7 @@ use crate::random::Dice;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// The links between the hosts in service for which `is_chosen(from, to)` holds.
 fn links(world: &World, mut is_chosen: impl FnMut(&Host, &Host) -> bool) -> Vec<Arc<Link>> {
@@ -36,6 +37,15 @@ impl Drop for Partition {
     fn drop(&mut self) {
         self.0.iter().for_each(|link| link.repair());
     }
+}
+
+/// Cuts the links between two regions. The caller keeps the partition for `duration`.
+pub fn separate_regions(world: &World, [one, other]: [usize; 2], duration: Duration) -> Partition {
+    let what = format_args!("{} and {} for {duration:?}", REGIONS[one], REGIONS[other]);
+    world.journal.event(Event::RegionsSeparated, what);
+    Partition::new(world, |from, to| {
+        [(one, other), (other, one)].contains(&(from.site.region, to.site.region))
+    })
 }
 
 /// Injects a fault around a host, and returns when it has ended.
@@ -72,10 +82,7 @@ pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Di
         }
         Event::RegionsSeparated => {
             let other = (region + 1) % world.plan.all_regions().len();
-            report(format!("{} and {}", REGIONS[region], REGIONS[other]));
-            Partition::new(world, |from, to| {
-                [(region, other), (other, region)].contains(&(from.site.region, to.site.region))
-            })
+            separate_regions(world, [region, other], duration)
         }
         Event::Delay => {
             let ms = dice.between(20, 700);

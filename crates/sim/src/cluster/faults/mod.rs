@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use targeted::TargetedFaults;
 
 pub use hosts::inject as inject_at_host;
-pub use links::{Partition, inject as inject_at_links};
+pub use links::{Partition, separate_regions};
 
 /// Starts the faults of the present stage, and returns when the last one has ended.
 pub async fn run(world: &Arc<World>, targeted: &TargetedFaults) {

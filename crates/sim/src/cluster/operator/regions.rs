@@ -3,7 +3,7 @@
 //! - `evacuation`: when an evacuation succeeds, every Active region has the region's writes.
 //! - `stranded-writes`: a failback lists the writes that it brought from the region.
 
-use crate::cluster::faults::{Partition, inject_at_links};
+use crate::cluster::faults::{Partition, separate_regions};
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{abort, return_all};
 use crate::cluster::operator::procedures::guest;
@@ -82,7 +82,7 @@ pub async fn run(world: Arc<World>) {
 
 async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>) {
     let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
-    if operator.dice.chance(400) {
+    if operator.dice.chance(500) {
         build_backlog(operator, region).await;
     }
     world.journal.event(Event::Evacuation, name);
@@ -115,15 +115,18 @@ async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>)
     let _ = aborting.await;
 }
 
-/// Separates the region from another for a time. Otherwise its writes arrive before an evacuation has to wait for them.
+/// Separates the region from another for a time, if possible not from the target, so that the evacuation can begin.
+/// Otherwise its writes arrive before an evacuation has to wait for them.
 async fn build_backlog(operator: &mut Session, region: usize) {
-    let (world, mut dice) = (Arc::clone(&operator.world), operator.dice.fork(0));
-    let Some(host) = dice.pick(&world.hosts_of(region)) else { return };
+    let (world, duration) = (Arc::clone(&operator.world), operator.dice.millis(1_000, 5_000));
+    let third = world.plan.regions().find(|other| ![region, world.plan.home].contains(other));
     rt::spawn(async move {
         let Ok(_not_calm) = world.calm.try_read() else { return };
-        inject_at_links(&world, Event::RegionsSeparated, &host, &mut dice).await;
+        let _partition =
+            separate_regions(&world, [region, third.unwrap_or(world.plan.home)], duration);
+        rt::sleep(duration).await;
     });
-    operator.pause(200, 800).await;
+    operator.pause(300, 800).await;
 }
 
 /// Checks the writes of the region to a table that no later write has superseded.

@@ -97,7 +97,7 @@ impl Changes {
         for op in &batch.ops {
             match op {
                 Op::Put(key, record) if key.first().copied() == tag => {
-                    self.applied(site, table, key, record)
+                    self.applied(site, table, (key, record), batch)
                 }
                 Op::Put(key, record) if key.starts_with(&items) => {
                     let image = decode_item_record(record).ok().and_then(|state| state.image);
@@ -148,13 +148,7 @@ impl Changes {
 
     /// Begins to track the unreplicated writes of a table.
     pub fn bound(&self, table: TableId) {
-        let Seen { bounded, tables, unreplicated, .. } = &mut *self.seen();
-        bounded.insert(table);
-        // A table keeps no tombstones while it is regional, so a later replica has these deletes without their versions.
-        for delete in tables.get(&table).into_iter().flatten().filter(|it| it.value.is_none()) {
-            let elsewhere = Site { generation: u32::MAX, ..delete.site };
-            unreplicated.holds(elsewhere, Some(table), delete.key.clone(), delete.version);
-        }
+        self.seen().bounded.insert(table);
     }
 
     /// Those of bounded tables since the last call.
@@ -175,7 +169,13 @@ impl Changes {
             .unwrap_or_default()
     }
 
-    fn applied(&self, site: Site, table: TableId, engine_key: &[u8], bytes: &[u8]) {
+    fn applied(
+        &self,
+        site: Site,
+        table: TableId,
+        (engine_key, bytes): (&[u8], &[u8]),
+        batch: &Batch,
+    ) {
         let (mut seen, hash) = (self.seen(), xxh64(bytes, 0));
         let first = seen.records.insert((site, engine_key.to_vec()), hash);
         if first == Some(hash) {
@@ -205,6 +205,11 @@ impl Changes {
             written.or_default().insert(record.position, change.version.hlc);
         }
         seen.unreplicated.holds(site, Some(table), change.key.clone(), change.version);
+        // A table keeps no tombstones while it has one replica, so a later replica has these deletes without their versions.
+        if change.value.is_none() && !touches(batch, &layout::tombstone_key(table, &record.key)) {
+            let elsewhere = Site { generation: u32::MAX, ..site };
+            seen.unreplicated.holds(elsewhere, Some(table), change.key.clone(), change.version);
+        }
         if change.is_local && seen.bounded.contains(&table) {
             seen.unreplicated.wrote(site, table, &lineage, (change.key.clone(), change.version));
         }
@@ -306,6 +311,10 @@ impl Changes {
         }
         winners
     }
+}
+
+fn touches(batch: &Batch, engine_key: &[u8]) -> bool {
+    batch.ops.iter().any(|(Op::Put(key, _) | Op::Delete(key))| key == engine_key)
 }
 
 fn key_of(encoded: &[u8]) -> String {

@@ -75,7 +75,7 @@ pub const SCRATCH_TABLE: Workload = Workload {
 pub const STRONG_TABLE: Workload = Workload {
     event: Event::StrongTable,
     table: STRONG,
-    weight: 5,
+    weight: 8,
     set_up: |world| strong::set_up(world).boxed(),
     run: |world| run_strong(world).boxed(),
 };
