@@ -5,6 +5,7 @@
 //! # Invariants
 //!
 //! - The meta object of a copy is written last and deleted first. A copy without one is not listed.
+//! - Its data key is deleted last, because a later copy reuses the objects that the vault refuses to delete.
 //! - Copying overwrites and deletes nothing in a vault.
 //! - A copy is recorded as complete only after the vault has listed all its objects.
 //! - A vault that fails or hangs delays only its own copies.
@@ -120,6 +121,9 @@ impl Archive {
         }
         let deleted = async {
             objects.delete(&metas).await?;
+            let mut sealed = objects.list("").await?;
+            sealed.retain(|name| !matches!(name, ObjectName::Key { .. }));
+            objects.delete(&sealed).await?;
             objects.delete_all().await
         };
         match deleted.await {

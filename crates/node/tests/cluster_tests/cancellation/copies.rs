@@ -146,3 +146,28 @@ async fn late_uploads_of_a_cancelled_copy_are_deleted_unless_they_complete_it() 
     assert_eq!(content(node, "again", &written).await, written);
     region.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_copy_keeps_its_data_key_while_the_vault_keeps_its_items() {
+    let vault = Arc::new(FaultyStore::new());
+    let region = cluster(7, &vault).await;
+    let node = region.node(1);
+    fill(node).await;
+    let backup = back_up(node, "locked").await;
+    vault.set(Fault::Rejects("/meta"));
+    vault.deny_deletion("/base/");
+    request_copy(node, backup).await;
+    eventually("it has objects", async || !vault.names("/watermark").await.is_empty()).await;
+    let keys = vault.names("/keys").await;
+    assert!(!keys.is_empty());
+
+    let id = running(node, Kind::CopyBackup).await.id;
+    let is_aborted = || record(node, backup).unwrap().copies.is_empty();
+    change(async || cancel_operation(node, &id).await, is_aborted).await;
+    eventually("it is aborted", async || is_aborted()).await;
+    region.pass(LATE_UPLOADS_MS).await;
+    eventually("it is cleaned", async || record(node, backup).unwrap().aborted_copies.is_empty())
+        .await;
+    assert_eq!(vault.names("/keys").await, keys);
+    region.stop().await;
+}

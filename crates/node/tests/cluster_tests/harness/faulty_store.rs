@@ -38,6 +38,7 @@ pub struct FaultyStore {
     reads: Mutex<BTreeMap<Path, u32>>,
     forgotten: Mutex<BTreeSet<Path>>,
     puts: Mutex<BTreeMap<Path, u32>>,
+    undeletable: Mutex<Option<&'static str>>,
 }
 
 impl fmt::Display for FaultyStore {
@@ -55,12 +56,18 @@ impl FaultyStore {
             reads,
             forgotten: Mutex::default(),
             puts: Mutex::default(),
+            undeletable: Mutex::default(),
         }
     }
 
     /// Fails so from now on. A call that hangs already goes on hanging.
     pub fn set(&self, fault: Fault) {
         *self.fault.lock().unwrap() = fault;
+    }
+
+    /// Denies the deletion of the objects whose names contain `part`.
+    pub fn deny_deletion(&self, part: &'static str) {
+        *self.undeletable.lock().unwrap() = Some(part);
     }
 
     /// The names of all objects that have a part in theirs, in order.
@@ -166,7 +173,16 @@ impl ObjectStore for FaultyStore {
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        self.after(self.inner.delete_stream(locations))
+        let undeletable = *self.undeletable.lock().unwrap();
+        let check = move |location: Result<Path>| -> Result<Path> {
+            let location = location?;
+            let path = location.to_string();
+            if undeletable.is_some_and(|part| path.contains(part)) {
+                return Err(Error::PermissionDenied { path, source: "403 Forbidden".into() });
+            }
+            Ok(location)
+        };
+        self.after(self.inner.delete_stream(locations.map(check).boxed()))
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
