@@ -54,7 +54,7 @@ pub(in crate::router) async fn poll(shared: Arc<Shared>, region: usize) {
                 }
             }
             if let Some((began, _)) = failures.take_if(|(_, count)| *count >= endpoints.len()) {
-                shared.table_checks.completed(region, began);
+                shared.table_checks.failed(region, began);
             }
         }
         if shared.tables().take_changed() {
