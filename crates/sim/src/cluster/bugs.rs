@@ -214,7 +214,7 @@ impl Bug {
         self.property.map_or(!outcome.violations.is_empty(), |property| outcome.violates(property))
     }
 
-    /// The seeds that a search tries: small clusters that enable what it needs, and no other features.
+    /// The seeds that a search tries: small clusters with one table, which enable what it needs and no other features.
     pub fn seeds(self) -> impl Iterator<Item = u64> {
         let is_promising = move |seed: &u64| {
             let plan = Plan::of(*seed);
@@ -230,6 +230,7 @@ impl Bug {
             sleeps
                 && moves_routers
                 && plan.setting().all(|it| it.kind() == Kind::Table || self.needs.contains(&it))
+                && plan.workloads().count() == 1
                 && self.table.is_none_or(|table| plan.has_table(table))
                 && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
