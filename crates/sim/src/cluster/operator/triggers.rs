@@ -1,6 +1,7 @@
 //! Triggers that are created and paused among the faults, and the property `triggers`: every change reaches the handler or
 //! the failure destination, and the changes of an item first arrive in order. In origin mode, a region sends only its own.
-//! A rebuilt region omits only what its predecessor has delivered.
+//! A rebuilt region omits only what its predecessor has delivered. If its replica is cancelled, the next one may repeat
+//! what that one has delivered.
 
 use crate::cluster::hosts::handlers::{TRIGGERS, Values, failure_destination};
 use crate::cluster::operator::session::Session;
@@ -137,6 +138,7 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
     let changes = table.map(|it| world.changes.of(it.id)).unwrap_or_default();
     let earlier = (0..site.generation).map(|generation| Site { generation, ..site });
     let earlier = Vec::from_iter(earlier.map(|it| (it, world.handlers.values(trigger.name, it))));
+    let received = world.handlers.values(trigger.name, site);
     // A predecessor has delivered the change or a later one, or a later one has superseded it elsewhere.
     let is_obsolete = |change: &Change| {
         let mut others =
@@ -156,6 +158,15 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
         let is_inherited = site.generation > 0
             && !change.is_local
             && world.feature_level() == FeatureLevel::LATEST;
+        // The replica that follows a cancelled one starts empty.
+        let before = before.filter(|_| !is_inherited || change.has_old_image);
+        let is_delivered_by_either = || {
+            let copies = changes.iter().filter(|it| {
+                it.site == site && it.key == change.key && it.version == change.version
+            });
+            copies.count() > 1
+                && received.get(&change.key).is_some_and(|it| it.contains(&change.value))
+        };
         let is_predecessors = || {
             changes.iter().any(|it| {
                 it.is_local && it.version == change.version && it.site.region == site.region
@@ -166,7 +177,9 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
         {
             // A region that was rebuilt before the finalization does not deliver its predecessor's writes in origin mode.
             let is_optional = is_inherited
-                && (is_obsolete(change) || world.plan.feature_level < FeatureLevel::LATEST);
+                && (is_obsolete(change)
+                    || is_delivered_by_either()
+                    || world.plan.feature_level < FeatureLevel::LATEST);
             values
                 .entry(change.key.clone())
                 .or_default()

@@ -30,6 +30,8 @@ pub struct Change {
     pub key: String,
     /// The attribute `v`; none for a delete.
     pub value: Option<u64>,
+    /// False if the replica had no such item, or keeps no old images.
+    pub has_old_image: bool,
     /// Whether the item has the key of the global index.
     pub is_indexed: bool,
     pub version: Version,
@@ -343,6 +345,7 @@ fn change_of(site: Site, record: &ChangeRecord, now_ms: u64) -> Change {
         site,
         key: key_of(&record.key),
         value: item.as_ref().map(value_of),
+        has_old_image: record.old.is_some(),
         is_indexed: item.as_ref().is_some_and(|item| item.contains_key("g")),
         version: record.version,
         is_local: record.cause != Cause::Replicated,
