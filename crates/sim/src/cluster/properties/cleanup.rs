@@ -5,6 +5,7 @@ use crate::cluster::world::World;
 use meridian_base::{GroupId, TableId};
 use meridian_control::region::{PartitionRecord, RegionState, Stage};
 use meridian_node::Node;
+use meridian_partition::record::Tombstone;
 use meridian_partition::{Consumer, Header, layout, leftovers};
 use meridian_storage::{Control, Range};
 
@@ -68,11 +69,27 @@ fn check_table(node: &Node, table: TableId, held: &[&PartitionRecord]) -> Result
         owned += found;
     }
     let items = count(node, Range::prefix(&layout::item_key(table, &[])))?;
-    let tombstones = count(node, Range::prefix(&layout::tombstone_key(table, &[])))?;
+    let tombstones = needless_tombstones(node, table)?;
     if items != owned || tombstones > 0 {
         return Err(format!("{} items and {tombstones} tombstones are left", items - owned));
     }
     Ok(())
+}
+
+/// A removed region may be rebuilt, so the deletes that its consumers have missed are kept for longer than a run lasts.
+fn needless_tombstones(node: &Node, table: TableId) -> Result<u64, String> {
+    let (global, mut needless) = (node.control.global_state(), 0);
+    let of_removed = global
+        .deliveries()
+        .filter(|(id, it)| *id == table && global.nodes_of(&it.region).next().is_none());
+    let delivered_ms = of_removed.filter_map(|(_, it)| it.version_ms).min().unwrap_or(u64::MAX);
+    let range = Range::prefix(&layout::tombstone_key(table, &[]));
+    let scanned = node.engine.scan(range, &mut |_, record| {
+        let stone = Tombstone::decode(record).expect("a replica writes valid tombstones");
+        needless += u64::from(stone.version.hlc.ms() <= delivered_ms);
+        Control::Continue(())
+    });
+    scanned.map(|()| needless).map_err(|error| error.to_string())
 }
 
 /// Only a stream or findings may keep a parent.
