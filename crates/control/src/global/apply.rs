@@ -200,7 +200,10 @@ impl GlobalState {
         self.decided_shares.remove(name);
         region.id.incarnation = incarnation;
         region.epoch += 1;
-        Ok(Done::Region(region.id))
+        let id = region.id;
+        // The region may have been removed below the feature level that records them.
+        self.record_lost_replicas(name);
+        Ok(Done::Region(id))
     }
 
     pub(super) fn set_region_state(

@@ -79,6 +79,7 @@ impl GlobalState {
             }
         });
         let Some(table) = self.tables.get_mut(name).filter(|_| is_new) else { return Ok(done) };
+        self.settings_copies.record_replacement(table.table, region);
         table.write_region.epoch = revision;
         table.activations.insert(region.to_owned(), revision);
         if inherits {

@@ -80,6 +80,7 @@ impl GlobalState {
         }
         let mut next = self.clone();
         next.record_removal(region, at_ms);
+        next.record_lost_replicas(region);
         next.abandon_deliveries(region, at_ms);
         for (name, table, _) in self.tables_of(region) {
             if self.has_takeovers() && table.is_partial() && table.is_lost_with(region) {

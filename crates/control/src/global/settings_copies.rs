@@ -5,6 +5,7 @@
 //! - A copy is replaced only by a later one of its region, so a delayed command changes nothing.
 //! - Beyond [`COPIES_BYTES_MAX`], a copy omits its tags and then its policies, and says so.
 //! - A replica that a client removed and added again starts without settings, as in DynamoDB.
+//! - A lost replica has successors until one of them becomes Active, even after the rebuild has ended.
 //!
 //! Tested by `settings_copies/tests.rs`.
 
@@ -22,7 +23,7 @@ use crate::stored;
 use crate::table::TableStatus;
 use meridian_base::{RegionId, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A quarter of the 64 MiB within which the global state is sent.
 pub const COPIES_BYTES_MAX: usize = 16 << 20;
@@ -38,6 +39,9 @@ pub(crate) struct SettingsCopies {
     tables: SharedMap<TableId, BTreeMap<String, SettingsCopy>>,
     /// For each region, the first incarnation that has copied all its settings.
     complete_from: BTreeMap<String, u16>,
+    /// For each region, the ids of the tables whose replicas it has lost and not yet replaced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    lost: BTreeMap<String, BTreeSet<u64>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +110,12 @@ impl SettingsCopies {
         let mut copies = self.tables.get(&table).cloned().unwrap_or_default();
         copies.insert(region.to_owned(), copy);
         self.tables.insert(table, copies);
+    }
+
+    pub(super) fn record_replacement(&mut self, table: TableId, region: &str) {
+        if self.lost.get_mut(region).is_some_and(|ids| ids.remove(&table.0) && ids.is_empty()) {
+            self.lost.remove(region);
+        }
     }
 
     fn forget_removed(&mut self, before_ms: u64) {
@@ -197,9 +207,13 @@ impl GlobalState {
     ) -> Option<RegionalSettings> {
         let (copies, incarnation) =
             (&self.settings_copies, self.regions.get(region)?.id.incarnation);
+        let is_lost = copies.lost.get(region).is_some_and(|ids| ids.contains(&table.0));
         if let Some(copy) = copies.get(table, region) {
-            let is_predecessor =
-                copy.version.is_none_or(|(of, _)| of < incarnation) && copy.removed_ms.is_none();
+            let is_predecessor = match copy.version {
+                // A successor that was cancelled has overwritten the copy with what it inherited.
+                Some((of, _)) if of >= incarnation => is_lost,
+                _ => copy.removed_ms.is_none(),
+            };
             return is_predecessor.then(|| RegionalSettings::clone(&copy.settings));
         }
         // A later table can have the same name.
@@ -208,8 +222,9 @@ impl GlobalState {
         let had_table = match self.tables.by_id(table).and_then(|it| it.strong.as_ref()) {
             Some(strong) => removed_ms > Some(strong.since_ms),
             None => {
-                is_rebuilding
-                    && self.last_removal(region).is_some_and(|it| it.tables.contains(name))
+                is_lost
+                    || is_rebuilding
+                        && self.last_removal(region).is_some_and(|it| it.tables.contains(name))
             }
         };
         let has_copied = copies.complete_from.get(region).is_some_and(|first| *first < incarnation);
@@ -221,6 +236,21 @@ impl GlobalState {
             let missing = policy.into_iter().chain([MissingSetting::Unknown]).collect();
             RegionalSettings { name: name.to_owned(), missing, ..RegionalSettings::default() }
         })
+    }
+
+    /// Records the ids of the tables that the latest removal of a region names, if they provably existed before it.
+    pub(super) fn record_lost_replicas(&mut self, region: &str) {
+        let removed = self.operation(region, Kind::Remove).filter(|_| self.has_succession());
+        let Some((removed, removal)) = removed.zip(self.last_removal(region)) else { return };
+        let tables = removal.tables.iter().filter_map(|name| self.tables.get(name));
+        let older = tables.filter(|table| {
+            table.strong.is_none()
+                && table.generations.values().min().is_none_or(|added| *added <= removed.id)
+        });
+        let ids = Vec::from_iter(older.map(|table| table.table.0));
+        if !ids.is_empty() {
+            self.settings_copies.lost.entry(region.to_owned()).or_default().extend(ids);
+        }
     }
 
     /// What the replicas of a rebuilt region will lack, by table.

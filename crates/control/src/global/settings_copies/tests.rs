@@ -4,6 +4,7 @@ use super::*;
 use crate::feature_level::FeatureLevel;
 use crate::global::tests::Cluster;
 use crate::global::{Command, RegionStatus};
+use crate::region::tests::definition;
 
 const TABLE: TableId = TableId(1);
 
@@ -104,4 +105,82 @@ fn the_copies_of_a_deleted_table_expire_in_every_region() {
     copy(&mut cluster, TABLE, 2, None);
     cluster.state.settings_copies.forget_removed(2);
     assert!(cluster.state.settings_copies.tables.is_empty());
+}
+
+/// Makes a table of region "b" global under the name "t", and adds replicas that become Active.
+fn share(cluster: &mut Cluster, table: TableId, regions: &[&str]) {
+    let (name, definition) = ("t".into(), definition());
+    cluster.done(Command::CreateGlobalTable {
+        name,
+        table,
+        definition,
+        region: "b".into(),
+        at_ms: 1,
+    });
+    for region in regions {
+        cluster.done(Command::AddReplica { name: "t".into(), region: (*region).into(), at_ms: 1 });
+        cluster.done(Command::ReplicaActive {
+            name: "t".into(),
+            region: (*region).into(),
+            at_ms: 1,
+        });
+    }
+}
+
+fn retire(cluster: &mut Cluster) {
+    cluster.moved("a", RegionStatus::Lost).unwrap();
+    let expected_epoch = cluster.state.regions["a"].epoch;
+    cluster.done(Command::RetireRegion { region: "a".into(), expected_epoch, at_ms: 9 });
+}
+
+fn return_without_tables(cluster: &mut Cluster) {
+    let expected_epoch = cluster.state.regions["a"].epoch;
+    cluster.done(Command::RebuildRegion { region: "a".into(), expected_epoch });
+    cluster.state.regions.get_mut("a").unwrap().status = RegionStatus::Active;
+}
+
+#[test]
+fn a_replica_without_a_copy_lacks_its_policy_also_if_it_is_added_after_the_rebuild() {
+    for (regions, is_removed_first) in [(&["a"][..], false), (&["a", "c"][..], true)] {
+        let mut cluster = Cluster::of(&["a", "b", "c"], 1);
+        cluster.finalize(if is_removed_first { FeatureLevel(3) } else { FeatureLevel::LATEST });
+        share(&mut cluster, TABLE, regions);
+        retire(&mut cluster);
+        if is_removed_first {
+            assert_eq!(cluster.state.settings_copies, SettingsCopies::default());
+            cluster.finalize(FeatureLevel::LATEST);
+        }
+        return_without_tables(&mut cluster);
+        for table in [TABLE, TableId(2)] {
+            cluster.state.settings_copies.store((table, "b"), &settings(2), None);
+        }
+        let inherited = cluster.state.inherited_settings("t", TABLE, "a").unwrap();
+        assert!(inherited.missing.contains(&MissingSetting::Policy));
+        assert_eq!(cluster.state.inherited_settings("t", TableId(2), "a"), None);
+    }
+}
+
+#[test]
+fn a_table_that_takes_the_name_after_the_removal_has_no_predecessor() {
+    let mut cluster = Cluster::of(&["a", "b", "c"], 1);
+    cluster.finalize(FeatureLevel::LATEST);
+    share(&mut cluster, TABLE, &["a"]);
+    retire(&mut cluster);
+    share(&mut cluster, TableId(2), &["c"]);
+    return_without_tables(&mut cluster);
+    assert_eq!(cluster.state.inherited_settings("t", TableId(2), "a"), None);
+}
+
+#[test]
+fn settings_outlast_a_cancelled_successor_but_not_one_that_was_active() {
+    let mut cluster = cluster();
+    share(&mut cluster, TABLE, &["a"]);
+    copy(&mut cluster, TABLE, 7, Some(settings(2)));
+    retire(&mut cluster);
+    return_without_tables(&mut cluster);
+    copy(&mut cluster, TABLE, 1, Some(settings(2)));
+    copy(&mut cluster, TABLE, 2, None);
+    assert_eq!(cluster.state.inherited_settings("t", TABLE, "a"), Some(settings(2)));
+    share(&mut cluster, TABLE, &["a"]);
+    assert_eq!(cluster.state.inherited_settings("t", TABLE, "a"), None);
 }
