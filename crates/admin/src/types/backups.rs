@@ -184,6 +184,9 @@ pub struct CopyBackupRequest {
     /// The number of a backup in the node's region.
     pub backup: u64,
     pub vault: String,
+    /// Requests no copy, and returns the backup as a majority of the region confirms it. Nodes before 0.5.0 ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check_only: bool,
 }
 
 open_enum! {

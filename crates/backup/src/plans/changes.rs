@@ -16,7 +16,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, PlanCommand};
 use meridian_control::region::{BackupKind, BackupRecord, Command, RunCommand};
 use meridian_control::time::iso_label;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::{refused, unavailable};
 use meridian_runtime as rt;
 
 const NAME_BYTES_MAX: usize = 64;
@@ -271,9 +271,8 @@ pub fn list_backups(node: &Plans) -> Backups {
 
 pub async fn copy(
     node: &Plans,
-    CopyBackupRequest { backup, vault }: CopyBackupRequest,
+    CopyBackupRequest { backup, vault, check_only }: CopyBackupRequest,
 ) -> Result<Backup, AdminError> {
-    node.restores.require_store(Some(&vault))?;
     let find = || {
         list_backups(node).backups.into_iter().find(|one| one.number == backup).ok_or_else(|| {
             AdminError::NotFound(format!(
@@ -283,6 +282,13 @@ pub async fn copy(
             ))
         })
     };
+    if check_only {
+        return match node.control.confirm_catalog().await {
+            true => find(),
+            false => Err(unavailable("this node cannot confirm the state of its region")),
+        };
+    }
+    node.restores.require_store(Some(&vault))?;
     node.control.confirm_catalog().await;
     find()?;
     node.archive.confirm_copy(&vault, BackupId(backup)).await?;

@@ -3,6 +3,7 @@
 //! Tested by `tests/operations/backup/test_plans.py`.
 
 pub(super) mod args;
+mod copy;
 mod rebuild;
 pub(super) mod restore;
 mod restore_jobs;
@@ -15,7 +16,7 @@ use anyhow::{Context, bail};
 use args::{BackupCommand, PlanCommand};
 use meridian_admin::health::{Report, merged, plans};
 use meridian_admin::types::{
-    ApplyPlanRequest, BackupPlan, CopyBackupRequest, PlanPreview, RegionsQuery, RemovePlanRequest,
+    ApplyPlanRequest, BackupPlan, PlanPreview, RegionsQuery, RemovePlanRequest,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::feature_level::Feature;
@@ -23,9 +24,6 @@ use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(
     cluster: &Cluster,
@@ -41,7 +39,7 @@ pub(super) async fn run(
             plans::find(&status, &mut report);
             json!({"backups": status.backups, "plan_findings": finding_rows(&report)})
         }
-        BackupCommand::Copy { number, vault } => copy(cluster.only()?, *number, vault).await?,
+        BackupCommand::Copy { number, vault } => copy::run(cluster.only()?, *number, vault).await?,
         BackupCommand::Plan(PlanCommand::Apply { file, yes, dry_run }) => {
             apply(cluster, read_plan(file)?, (*yes, *dry_run), shell).await?
         }
@@ -148,45 +146,4 @@ async fn apply(
     result["change"] =
         json!(cluster.change(&calls::apply_backup_plan(&request), None).await?.change);
     Ok(result)
-}
-
-async fn copy(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Value> {
-    let request = CopyBackupRequest { backup: number, vault: vault.to_owned() };
-    let names_it = |vaults: &[String]| vaults.iter().any(|name| name == vault);
-    // Only the response to this request is evidence, because the node checks a complete copy in the vault.
-    let backup = loop {
-        let mut backup = cluster.change(&calls::copy_backup(&request), None).await?;
-        if names_it(&backup.vaults) {
-            break backup;
-        }
-        let mut was_listed = false;
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            // The copy continues while no node responds.
-            if let Ok(all) = cluster.first(&calls::backups()).await {
-                let found = all.backups.into_iter().find(|one| one.number == number);
-                backup = found
-                    .with_context(|| format!("backup {number} was deleted before it was copied"))?;
-                let is_listed = names_it(&backup.copying_to) || names_it(&backup.vaults);
-                // Repeating the request would undo the cancellation.
-                if was_listed && !is_listed {
-                    bail!(
-                        "the copy of backup {number} was cancelled or given up; see `meridian admin operations`"
-                    );
-                }
-                was_listed = is_listed;
-            }
-            // A node of an earlier release does not name the failing vaults.
-            let is_failing = names_it(&backup.failing_vaults) || backup.copying_to == [vault];
-            if let Some(error) = backup.copy_error.as_ref().filter(|_| is_failing) {
-                bail!(
-                    "backup {number} is not copied yet: {error}. The cluster keeps trying; see `meridian admin operations`"
-                );
-            }
-            if !names_it(&backup.copying_to) {
-                break;
-            }
-        }
-    };
-    Ok(json!({"backup": number, "table": backup.table, "at": backup.at, "vault": vault}))
 }

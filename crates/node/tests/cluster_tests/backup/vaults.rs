@@ -63,7 +63,11 @@ pub(crate) async fn back_up(node: &Node, name: &str) -> BackupId {
 }
 
 pub(crate) async fn request_copy(node: &Node, backup: BackupId) -> Backup {
-    let call = AdminCall::CopyBackup(CopyBackupRequest { backup: backup.0, vault: "far".into() });
+    let call = AdminCall::CopyBackup(CopyBackupRequest {
+        backup: backup.0,
+        vault: "far".into(),
+        check_only: false,
+    });
     Backup::from_json(&answered(async || node.call(call.clone()).await).await).unwrap()
 }
 
@@ -80,7 +84,11 @@ async fn an_interrupted_copy_is_invisible_resumes_and_outlives_its_cluster() {
     let backup = back_up(region.node(1), "one").await;
     put(region.node(1), "k0", "later").await;
     let copy = |vault: &str| {
-        AdminCall::CopyBackup(CopyBackupRequest { backup: backup.0, vault: vault.to_owned() })
+        AdminCall::CopyBackup(CopyBackupRequest {
+            backup: backup.0,
+            vault: vault.to_owned(),
+            check_only: false,
+        })
     };
     assert!(matches!(region.node(1).call(copy("near")).await, Err(AdminError::Refused(_))));
 

@@ -7,8 +7,9 @@ use crate::cluster_tests::backup::catalogue::restored;
 use crate::cluster_tests::backup::vaults::{back_up, cluster, copies, fill, request_copy};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::testing::{answered, change, eventually};
-use meridian_admin::backend::{ArchivedSource, RestoreKind};
-use meridian_admin::types::OperationState;
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall, ArchivedSource, RestoreKind};
+use meridian_admin::types::{Backup, CopyBackupRequest, OperationState};
 use meridian_api::backend::Backend;
 use meridian_base::BackupId;
 use meridian_control::region::{BackupRecord, Command, LATE_UPLOADS_MS, RunCommand};
@@ -165,6 +166,11 @@ async fn a_cancelled_copy_keeps_its_data_key_while_the_vault_keeps_its_items() {
     let is_aborted = || record(node, backup).unwrap().copies.is_empty();
     change(async || cancel_operation(node, &id).await, is_aborted).await;
     eventually("it is aborted", async || is_aborted()).await;
+    let check = CopyBackupRequest { backup: backup.0, vault: "far".into(), check_only: true };
+    for node in region.nodes.values() {
+        let shown = answered(async || node.call(AdminCall::CopyBackup(check.clone())).await).await;
+        assert!(Backup::from_json(&shown).unwrap().copying_to.is_empty());
+    }
     region.pass(LATE_UPLOADS_MS).await;
     eventually("it is cleaned", async || record(node, backup).unwrap().aborted_copies.is_empty())
         .await;

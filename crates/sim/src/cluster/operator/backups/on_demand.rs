@@ -138,7 +138,8 @@ impl Archivist {
 
     /// Returns false if the copy was cancelled.
     async fn copy(&mut self, backup: &BackupRecord) -> bool {
-        let request = CopyBackupRequest { backup: backup.id.0, vault: VAULT.to_owned() };
+        let request =
+            CopyBackupRequest { backup: backup.id.0, vault: VAULT.to_owned(), check_only: false };
         self.await_report(AdminCall::CopyBackup(request), |_| true).await;
         while find(&self.world, |it| it.id == backup.id && it.is_in(VAULT)).is_none() {
             let world = &self.world;

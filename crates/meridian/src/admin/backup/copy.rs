@@ -1,0 +1,118 @@
+//! `admin backup copy`: requests a copy in a vault, and waits for it.
+//!
+//! # Invariants
+//!
+//! - The request is repeated only for a copy that is confirmed as complete, because it would undo a cancellation.
+//! - A listing may come from a node that lags, so it never proves that a copy has ended.
+//!
+//! Tested below and by `tests/operations/backup/test_vaults.py`.
+
+use crate::admin::ask::{Cluster, is_denied, is_not_found};
+use anyhow::bail;
+use meridian_admin::calls;
+use meridian_admin::types::{Backup, CopyBackupRequest};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Value> {
+    let request = CopyBackupRequest { backup: number, vault: vault.to_owned(), check_only: false };
+    // A node of an earlier release takes this for the request, but its cluster cannot cancel a copy.
+    let check = calls::copy_backup(&CopyBackupRequest { check_only: true, ..request.clone() });
+    loop {
+        // Only the response to this request is evidence, because the node checks a complete copy in the vault.
+        let backup = cluster.change(&calls::copy_backup(&request), None).await?;
+        if names(&backup.vaults, vault) {
+            let (table, at) = (backup.table, backup.at);
+            return Ok(json!({"backup": number, "table": table, "at": at, "vault": vault}));
+        }
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // The copy continues while no node responds.
+            let Ok(all) = cluster.first(&calls::backups()).await else { continue };
+            let listed = all.backups.into_iter().find(|one| one.number == number);
+            if may_repeat(&request, listed, cluster.slowly(&check)).await? {
+                break;
+            }
+        }
+    }
+}
+
+fn names(vaults: &[String], vault: &str) -> bool {
+    vaults.iter().any(|name| name == vault)
+}
+
+/// False while the copy is pending, or its state is unknown. Fails if it was withdrawn or its last attempt failed.
+async fn may_repeat(
+    CopyBackupRequest { backup: number, vault, .. }: &CopyBackupRequest,
+    listed: Option<Backup>,
+    confirmed: impl Future<Output = anyhow::Result<Backup>>,
+) -> anyhow::Result<bool> {
+    let backup = match listed.filter(|it| names(&it.copying_to, vault)) {
+        Some(pending) => pending,
+        None => match confirmed.await {
+            Ok(backup) => backup,
+            Err(error) if is_not_found(&error) => {
+                bail!("backup {number} was deleted before it was copied")
+            }
+            Err(error) if is_denied(&error) => return Err(error),
+            Err(_) => return Ok(false),
+        },
+    };
+    if names(&backup.vaults, vault) {
+        return Ok(true);
+    }
+    if !names(&backup.copying_to, vault) {
+        bail!(
+            "the copy of backup {number} was cancelled or given up; see `meridian admin operations`"
+        );
+    }
+    // A node of an earlier release does not name the failing vaults.
+    let is_failing = names(&backup.failing_vaults, vault) || backup.copying_to.len() == 1;
+    if let Some(error) = backup.copy_error.filter(|_| is_failing) {
+        bail!(
+            "backup {number} is not copied yet: {error}. The cluster keeps trying; see `meridian admin operations`"
+        );
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    fn pending() -> Backup {
+        Backup { copying_to: vec!["far".to_owned()], ..Backup::default() }
+    }
+
+    fn complete() -> Backup {
+        Backup { vaults: vec!["far".to_owned()], ..Backup::default() }
+    }
+
+    async fn poll(
+        listed: Option<Backup>,
+        confirmed: anyhow::Result<Backup>,
+    ) -> Result<bool, String> {
+        let request = CopyBackupRequest { backup: 1, vault: "far".to_owned(), check_only: false };
+        may_repeat(&request, listed, ready(confirmed)).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_copy_that_is_cancelled_before_the_first_poll_is_not_requested_again() {
+        for listed in [Backup::default(), complete()] {
+            let error = poll(Some(listed), Ok(Backup::default())).await.unwrap_err();
+            assert!(error.contains("cancelled or given up"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lagging_node_does_not_end_the_wait() {
+        for listed in [None, Some(Backup::default())] {
+            assert_eq!(poll(listed.clone(), Ok(pending())).await, Ok(false));
+            assert_eq!(poll(listed.clone(), Err(anyhow::anyhow!("no majority"))).await, Ok(false));
+            assert_eq!(poll(listed, Ok(complete())).await, Ok(true));
+        }
+    }
+}
