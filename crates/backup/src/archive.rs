@@ -19,6 +19,7 @@ use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
+use crate::vaults::attempts::CopyAttempts;
 use crate::workspace::{MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::Restorable;
@@ -111,6 +112,7 @@ pub struct Archive {
     last_windows: LastWindows,
     pub(crate) uploads: UploadQueue,
     pub(crate) pace: Pace,
+    pub copy_attempts: CopyAttempts,
 }
 
 impl Deref for Archive {
@@ -144,6 +146,7 @@ impl Archive {
         let interval =
             settings.as_ref().map_or(UPLOAD_INTERVAL, |settings| settings.upload_interval);
         Archive {
+            copy_attempts: CopyAttempts::default(),
             workspace: Workspace::new(memory_bytes, SpillDir::of(&node.options)),
             node,
             settings,

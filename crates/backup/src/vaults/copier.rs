@@ -148,6 +148,7 @@ async fn finish_cleaning(
 }
 
 async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
+    let _attempt = node.copy_attempts.begin(vault, backup.id);
     let mut state = node.control.watch_region();
     let is_withdrawn = |state: &Arc<RegionState>| {
         let record = state.all_backups().get(&backup.id);

@@ -20,6 +20,7 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Operation, OperationState, Operations};
 use meridian_control::global::operations::{self as recorded, Outcome};
 use meridian_control::region::EarlyEnd;
+use std::collections::BTreeMap;
 
 /// How long an operation on a node or table stays listed after its end.
 const LISTED_MS: u64 = 24 * 3_600_000;
@@ -85,10 +86,29 @@ pub(super) fn stalled_operations(node: &Node) -> Vec<Operation> {
     let mut found = early_ends(node);
     found.retain(|it| it.state == OperationState::Failed);
     if !node.control.region_state().operation_notes().stalls.is_empty() {
-        let all = catalog::entries(node).into_iter().map(|it| listed(node, &it));
-        found.extend(all.filter(|it| it.stalled_ms.is_some()));
+        let (entries, mut vaults) = (catalog::entries(node), BTreeMap::new());
+        for entry in &entries {
+            let operation = listed(node, entry);
+            match entry.copy() {
+                Some((_, vault)) => vaults.entry(vault).or_insert_with(Vec::new).push(operation),
+                None => found.extend(operation.stalled_ms.is_some().then_some(operation)),
+            }
+        }
+        found.extend(vaults.into_values().filter_map(longest_stalled));
     }
     found
+}
+
+/// One of the pending copies to a vault, of which an outage can leave thousands.
+fn longest_stalled(copies: Vec<Operation>) -> Option<Operation> {
+    let count = copies.len();
+    let stalled = copies.into_iter().filter(|it| it.stalled_ms.is_some());
+    let mut longest = stalled.max_by_key(|it| it.stalled_ms)?;
+    if count > 1 {
+        longest.progress =
+            format!("{}; {count} copies to this vault are pending", longest.progress);
+    }
+    Some(longest)
 }
 
 /// A completed drain can still be undone.

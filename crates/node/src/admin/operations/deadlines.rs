@@ -5,6 +5,7 @@
 //! - Only time that a leader of the region group has observed counts, so neither downtime nor a step of the clock does.
 //! - The time is stored in the region group, so a change of its leader does not restart a deadline.
 //! - Time does not count during an outage that the operation has to wait for, nor while it waits for its turn.
+//! - A check takes at most one interval. It lists a few copies in each vault, one at a time.
 //!
 //! Tested by `cluster_tests/cancellation/deadlines.rs`.
 
@@ -25,7 +26,8 @@ use meridian_control::region::{Command, Mark, OperationNote, Stall};
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +41,8 @@ const IDLE_CHECKS: u32 = 3;
 const OBSERVED_INTERVALS_MAX: u32 = 3;
 /// The unfinished partitions of a backup whose objects a check lists.
 const LISTED_PARTITIONS_MAX: usize = 16;
+/// The copies in a vault whose objects a check lists.
+const LISTED_COPIES_MAX: usize = 8;
 
 fn interval(node: &Node) -> Duration {
     (node.options.operation_deadline / CHECKS_PER_DEADLINE).clamp(INTERVAL_MIN, INTERVAL_MAX)
@@ -91,7 +95,7 @@ impl Deadlines {
     }
 
     /// Work that cannot be observed counts as none.
-    async fn measure(&self, watch: &Watch) -> Mark {
+    async fn measure(&self, watch: &Watch, until: rt::Instant) -> Mark {
         let work = async {
             match watch.measure {
                 Measure::None => 0,
@@ -103,7 +107,47 @@ impl Deadlines {
                 Measure::Steps(job) => self.steps.of(job).unwrap_or(0),
             }
         };
-        watch.mark(rt::timeout(interval(&self.node), work).await.unwrap_or(0))
+        let left = until.saturating_duration_since(rt::now());
+        watch.mark(if left.is_zero() { 0 } else { rt::timeout(left, work).await.unwrap_or(0) })
+    }
+
+    /// Measures the copies in a vault in turn, and all else concurrently, so that a vault delays only its own.
+    async fn measure_all<'a>(&self, running: &'a [Entry]) -> Vec<(&'a Entry, &'a Watch, Mark)> {
+        let until = rt::now() + interval(&self.node);
+        let (mut measured, mut queues, mut vaults) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for entry in running {
+            let Some(watch) = &entry.watch else { continue };
+            let Some((backup, vault)) = entry.copy() else {
+                queues.push(vec![(entry, watch)]);
+                continue;
+            };
+            let copies = vaults.entry(vault).or_insert_with(VecDeque::new);
+            if self.node.archive.copy_attempts.contains(vault, backup) {
+                copies.push_front((entry, watch));
+            } else if watch.gives_up {
+                // It may have advanced in an attempt that has since failed.
+                copies.push_back((entry, watch));
+            } else {
+                measured.push((entry, watch, watch.mark(0)));
+            }
+        }
+        for mut copies in vaults.into_values().map(Vec::from) {
+            let unlisted = copies.drain(copies.len().min(LISTED_COPIES_MAX)..);
+            measured.extend(unlisted.map(|(entry, watch)| (entry, watch, watch.mark(0))));
+            queues.push(copies);
+        }
+        let mut measuring = Vec::new();
+        for queue in queues {
+            measuring.push(async move {
+                let mut marks = Vec::new();
+                for (entry, watch) in queue {
+                    marks.push((entry, watch, self.measure(watch, until).await));
+                }
+                marks
+            });
+        }
+        measured.extend(join_all(measuring).await.into_iter().flatten());
+        measured
     }
 
     /// Compares the marks with those of the previous check, and returns the operations that have not advanced.
@@ -138,6 +182,12 @@ impl Deadlines {
             }
         }
         self.previous = Some((now, marks));
+        // Of the copies that have no deadline, the one that has waited longest represents its vault.
+        idle.sort_by_key(|(entry, _, stall)| (Reverse(stall.idle_ms), entry.copy()));
+        let mut represented = BTreeSet::new();
+        idle.retain(|&(entry, watch, _)| {
+            watch.gives_up || entry.copy().is_none_or(|(_, vault)| represented.insert(vault))
+        });
         let stalls = idle.into_iter().map(|(entry, watch, mut stall)| {
             let is_queued = match &watch.measure {
                 Measure::Steps(job) => self.steps.of(*job).is_none(),
@@ -167,12 +217,7 @@ impl RegionTask for Deadlines {
             node.propose_in_term(term, &note).await.map_err(|error| error.to_string())?;
         }
         let running = Vec::from_iter(all.into_iter().filter(Entry::is_running));
-        let mut measuring = Vec::new();
-        for entry in &running {
-            let (Some(watch), this) = (&entry.watch, &*self) else { continue };
-            measuring.push(async move { (entry, watch, this.measure(watch).await) });
-        }
-        let measured = join_all(measuring).await;
+        let measured = self.measure_all(&running).await;
         let stalls = self.stalls(&measured);
         if stalls != node.control.region_state().operation_notes().stalls {
             let note = Command::Note(OperationNote::Stalls(stalls.clone()));

@@ -159,6 +159,12 @@ impl Entry {
         self.operation.state == OperationState::Running
     }
 
+    /// The backup and the vault of a copy.
+    pub fn copy(&self) -> Option<(BackupId, &str)> {
+        let Measure::Copied(backup, vault) = &self.watch.as_ref()?.measure else { return None };
+        Some((*backup, vault))
+    }
+
     /// Whether a missed deadline ends it.
     pub fn is_given_up(&self) -> bool {
         self.cancellation.is_ok() && self.watch.as_ref().is_some_and(|watch| watch.gives_up)

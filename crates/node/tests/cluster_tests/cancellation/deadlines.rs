@@ -12,11 +12,14 @@ use crate::cluster_tests::backup::jobs::{
 };
 use crate::cluster_tests::backup::vaults::{back_up, request_copy};
 use crate::cluster_tests::harness::faulty_store::Fault;
-use crate::cluster_tests::harness::testing::{Cluster, eventually, pause_replication};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, pause_replication};
 use meridian_admin::types::OperationState;
-use meridian_control::region::{ExportOutcome, ExportScope};
+use meridian_control::region::{
+    Command, ExportOutcome, ExportScope, NewRun, RunCommand, ScheduledRun,
+};
 use meridian_node::admin::inspect::status;
 use meridian_node::admin::operations::Kind;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -95,4 +98,52 @@ async fn a_backfill_is_given_up_only_outside_an_outage() {
     source.faults.set_network_faults(&[]);
     assert_no_replica(&cluster).await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_stalled_copies_cause_few_listings_and_one_finding() {
+    // The longest deadline that is checked every second.
+    let stage = Stage::start(Duration::from_secs(288)).await;
+    let node = stage.node();
+    stage.suspend("vault copies").await;
+    for plan in 1..=3 {
+        let run = Command::Run(RunCommand::Begin(NewRun {
+            table: node.control.region_state().tables().get("t").unwrap().id,
+            name: "planned".to_owned(),
+            run: ScheduledRun { plan, scheduled_ms: node.options.clock.now_ms() },
+            previous_ms: None,
+            follows_gap: false,
+            vault: Some("far".to_owned()),
+            expires_copy: true,
+            items: 0,
+            bytes: 0,
+            at_ms: node.options.clock.now_ms(),
+            received_ms: None,
+        }));
+        // A repetition is refused.
+        let _ = answered(async || node.control.region(&run).await).await;
+    }
+    let mut requested = Vec::new();
+    for number in 0..9 {
+        requested.push(begin_backup(node, &format!("requested-{number}")).await);
+    }
+    let are_available = || node.control.region_state().backups().all(|it| it.is_available());
+    eventually("the backups are available", async || are_available()).await;
+    for backup in &requested {
+        request_copy(node, *backup).await;
+    }
+    stage.vault.take_lists();
+
+    eventually("the plans' copies share a record, and all copies a finding", async || {
+        let (state, stalled) = (node.control.region_state(), status(node).await.stalled_operations);
+        let stalls = &state.operation_notes().stalls;
+        stalls.len() == requested.len() + 1
+            && stalls.values().all(|it| it.idle_ms >= 3_000)
+            && matches!(&stalled[..], [it] if it.progress.contains("12 copies to this vault"))
+    })
+    .await;
+    let mut listed = BTreeSet::from_iter(stage.vault.take_lists());
+    listed.retain(|prefix| prefix.as_ref().contains("backups/"));
+    assert_eq!(listed.len(), 8, "{listed:?}");
+    stage.fleet.stop().await;
 }

@@ -38,6 +38,7 @@ pub struct FaultyStore {
     reads: Mutex<BTreeMap<Path, u32>>,
     forgotten: Mutex<BTreeSet<Path>>,
     puts: Mutex<BTreeMap<Path, u32>>,
+    lists: Mutex<Vec<Path>>,
     undeletable: Mutex<Option<&'static str>>,
 }
 
@@ -56,6 +57,7 @@ impl FaultyStore {
             reads,
             forgotten: Mutex::default(),
             puts: Mutex::default(),
+            lists: Mutex::default(),
             undeletable: Mutex::default(),
         }
     }
@@ -88,6 +90,11 @@ impl FaultyStore {
     pub fn puts(&self, part: &str) -> u32 {
         let puts = self.puts.lock().unwrap();
         puts.iter().filter(|(name, _)| name.as_ref().contains(part)).map(|(_, count)| count).sum()
+    }
+
+    /// The prefixes that were listed since the last call.
+    pub fn take_lists(&self) -> Vec<Path> {
+        std::mem::take(&mut self.lists.lock().unwrap())
     }
 
     /// Loses an object that was acknowledged.
@@ -186,6 +193,7 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.lists.lock().unwrap().extend(prefix.cloned());
         self.after(self.inner.list(prefix))
     }
 
