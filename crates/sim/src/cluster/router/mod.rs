@@ -89,11 +89,12 @@ impl Routers {
         (0..ROUTERS).any(|router| self.inspect(router, &holds))
     }
 
-    /// The region that all routers use, if they also agree on the regions that they have abandoned.
+    /// The region that all routers use, if they also agree on their tokens and on the regions that they have abandoned.
+    /// With different tokens, one has declined a return that another is about to make.
     pub fn common_region(&self) -> Option<usize> {
         let view = |selector: &RegionSelector| {
             let abandoned = selector.abandoned().into_iter().map(|it| it.region);
-            (selector.current(), abandoned.collect::<Vec<_>>())
+            (selector.current(), selector.tokens(), abandoned.collect::<Vec<_>>())
         };
         let views: Vec<_> = (0..ROUTERS).map(|router| self.inspect(router, view)).collect();
         let are_settled = self.machines.iter().all(Machine::is_settled);
