@@ -238,7 +238,8 @@ impl RegionSelector {
             // The first probe of a process also needs a new connection.
             let has_responded = self.regions[at].last_ok.is_some();
             let timeout = self.policy.leave_after * if has_responded { 1 } else { 2 };
-            if would_return && now < since + timeout {
+            // A failback often ends together with a degradation, which the other routers may already know.
+            if self.is_preferred(at) && self.is_open(at) && now < since + timeout {
                 continue;
             }
             // A router that has started without a token since the handover was not part of it.

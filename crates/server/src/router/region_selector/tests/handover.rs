@@ -67,6 +67,19 @@ fn a_router_that_cannot_reach_the_restored_region_fails_over_again() {
 }
 
 #[test]
+fn a_return_is_declined_only_for_a_degradation_that_outlasts_the_handover() {
+    for (recovers_ms, region, declined) in [(9_500, 0, 0), (11_000, 1, 1)] {
+        let mut s = away();
+        s.report(0).degraded_ms = Some(3_000);
+        s.run(9_200, "abc").restore("a", 2).handover(6, Some((5, true)));
+        assert_eq!(s.run(recovers_ms, "abc").moved(), []);
+        s.report(0).degraded_ms = None;
+        s.run(12_000, "abc");
+        assert_eq!((s.choice.current(), s.choice.declined_returns()), (region, declined));
+    }
+}
+
+#[test]
 fn a_restart_does_not_bypass_a_handover() {
     let mut s = away();
     s.choice.readmit("a");
