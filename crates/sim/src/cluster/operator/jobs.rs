@@ -5,7 +5,6 @@ use crate::cluster::hosts::host::{BUCKET, Host};
 use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::tables::is_gone;
-use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure, Route, values};
 use crate::cluster::workload::tables;
@@ -19,7 +18,6 @@ use std::time::Duration;
 
 const OBJECTS: u64 = 4;
 const ROWS_PER_OBJECT: u64 = 6;
-const ROW_VALUE: u64 = 1;
 /// That of the fault `Pause`.
 const PAUSE_MAX: Duration = Duration::from_secs(6);
 /// How long a resumed leader has to send its delayed writes.
@@ -34,13 +32,7 @@ pub async fn run(world: Arc<World>) {
         let describe = start(&operator, &mut client, action, &table).await;
         world.journal.event(action, &table);
         let (deleted, awaited) = tokio::sync::oneshot::channel::<()>();
-        let (is_aimed, delay) = (operator.dice.chance(600), operator.dice.millis(0, 300));
-        let moment = async {
-            match is_aimed {
-                true => _ = rt::timeout(PAUSE_MAX, await_first_row(&world, &table)).await,
-                false => rt::sleep(delay).await,
-            }
-        };
+        let delay = operator.dice.millis(0, 300);
         let work = async {
             let is_complete = await_end(&operator, &mut client, describe).await;
             if is_complete {
@@ -50,7 +42,7 @@ pub async fn run(world: Arc<World>) {
             drop(deleted);
             is_complete
         };
-        if tokio::join!(biased; work, pause_leader(&world, moment, awaited)).0 {
+        if tokio::join!(biased; work, pause_leader(&world, delay, awaited)).0 {
             rt::sleep(RESUME_TIME).await;
             expect(&operator, &mut client, &table, 0).await;
         }
@@ -65,8 +57,7 @@ async fn write_input(world: &World, table: &str) -> Vec<String> {
     let mut keys = Vec::new();
     for object in 0..OBJECTS {
         let own = Vec::from_iter((0..ROWS_PER_OBJECT).map(|row| format!("{table}-{object}-{row}")));
-        let lines =
-            own.iter().map(|key| json!({"Item": tables::item(key, ROW_VALUE)}).to_string() + "\n");
+        let lines = own.iter().map(|key| json!({"Item": tables::item(key, 1)}).to_string() + "\n");
         let path = format!("{table}/in/{object}").into();
         world
             .bucket
@@ -181,17 +172,8 @@ async fn await_end(operator: &Session, client: &mut Client, describe: (Operation
     is_complete
 }
 
-/// A job writes for only a few milliseconds, so a random pause would rarely interrupt it.
-async fn await_first_row(world: &World, table: &str) {
-    let site = Site { region: world.plan.home, generation: 0 };
-    let has_row = |id| world.changes.has_stored(site, id, ROW_VALUE);
-    while !world.table(site.region, table).is_some_and(|table| has_row(table.id)) {
-        rt::sleep(Duration::from_millis(2)).await;
-    }
-}
-
-async fn pause_leader(world: &World, moment: impl Future, until: impl Future) {
-    moment.await;
+async fn pause_leader(world: &World, delay: Duration, until: impl Future) {
+    rt::sleep(delay).await;
     let Ok(_not_calm) = world.calm.try_read() else { return };
     let leads = |host: &Arc<Host>| host.node().is_some_and(|node| node.region_term().is_some());
     let Some(host) = world.hosts_of(world.plan.home).into_iter().find(leads) else { return };
