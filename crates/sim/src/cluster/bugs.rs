@@ -1,8 +1,9 @@
 //! The bugs that can be planted in the nodes, and the seeds that are likely to reveal them.
 
 use crate::cluster::outcome::Outcome;
-use crate::cluster::plan::Plan;
+use crate::cluster::plan::{Plan, Step};
 use crate::cluster::record::event::{Event, Kind};
+use crate::cluster::run::Settings;
 use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, ROAMING, STRONG};
 use meridian_runtime::Planted;
 
@@ -22,6 +23,8 @@ pub struct Bug {
     table: Option<&'static str>,
     /// What it must not enable, because that hides the bug or displaces what it needs.
     avoids: &'static [Event],
+    /// Whether what it needs seldom reveals it. The script must then repeat that, and other actions are omitted.
+    is_rare: bool,
     /// The table that the seed must split.
     split_table: Option<&'static str>,
     /// Whether the seed must set an RPO limit. Otherwise it must not, because a limit reduces the writes under faults.
@@ -44,6 +47,7 @@ const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Even
 pub const BUGS: &[Bug] = &[
     bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("cursors"),
     bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
+        .rare()
         .violating("convergence"),
     bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
         .violating("evacuation"),
@@ -52,7 +56,8 @@ pub const BUGS: &[Bug] = &[
         Planted::ReturnWithoutHandover,
         &[Event::Evacuation, Event::Counters],
     )
-    .avoiding(&FAILOVERS)
+    .avoiding(&[Event::RouterCutOff])
+    .rare()
     .violating("counters"),
     bug(
         "forward-without-token",
@@ -81,14 +86,15 @@ pub const BUGS: &[Bug] = &[
         .avoiding(&FAILOVERS),
     bug("unfenced-import", Planted::UnfencedJobWrites, &[Event::Import])
         .on_any_table()
-        .avoiding(&[Event::BulkPut])
+        .rare()
         .violating("job-writes"),
     bug("unfenced-bulk-put", Planted::UnfencedJobWrites, &[Event::BulkPut])
         .on_any_table()
-        .avoiding(&[Event::Import])
+        .rare()
         .violating("job-writes"),
     bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
         .on(COLD)
+        .rare()
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])
         .violating("cursors"),
@@ -96,7 +102,7 @@ pub const BUGS: &[Bug] = &[
         .on_any_table()
         .violating("liveness"),
     bug("early-expiry", Planted::EarlyExpiry, &[Event::TimeToLive, Event::RegionsSeparated])
-        .avoiding(&FAILOVERS)
+        .rare()
         .violating("time-to-live"),
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
@@ -125,17 +131,12 @@ pub const BUGS: &[Bug] = &[
         .violating("rpo-limit"),
     bug("rpo-open-at-start", Planted::RpoOpenAtStart, &[Event::IsolationBeyondRpoLimit])
         .bounded()
+        .rare()
         .violating("rpo-stop"),
     bug("rpo-renewed-while-lost", Planted::RpoRenewedWhileLost, &[Event::ReachableRegionFailed])
-        .avoiding(&[
-            Event::WrongClock,
-            Event::RegionOutage,
-            Event::RegionPowerLoss,
-            Event::Kill,
-            Event::PowerLoss,
-            Event::AllNodesReplaced,
-        ])
+        .avoiding(&[Event::WrongClock, Event::RegionPowerLoss, Event::Kill, Event::PowerLoss])
         .bounded()
+        .rare()
         .violating("rpo-stop"),
     bug("rpo-without-grace", Planted::RpoWithoutGrace, &[])
         .on(COLD)
@@ -171,6 +172,7 @@ const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> B
         needs,
         table: Some(ITEMS),
         avoids: &[],
+        is_rare: false,
         split_table: None,
         is_bounded: false,
         strong: None,
@@ -198,6 +200,10 @@ impl Bug {
         Bug { table: None, ..self }
     }
 
+    const fn rare(self) -> Bug {
+        Bug { is_rare: true, ..self }
+    }
+
     const fn bounded(self) -> Bug {
         Bug { is_bounded: true, ..self }
     }
@@ -214,8 +220,23 @@ impl Bug {
         self.property.map_or(!outcome.violations.is_empty(), |property| outcome.violates(property))
     }
 
+    /// The runs that a search tries.
+    pub fn runs(self) -> impl Iterator<Item = (u64, Settings)> {
+        self.seeds().map(move |seed| {
+            let is_kept = |step: &&Step| {
+                self.needs.contains(&step.event)
+                    || step.event.kind() == Kind::Fault && !self.avoids.contains(&step.event)
+            };
+            let kept = || Plan::of(seed).steps.iter().filter(is_kept).map(|it| it.number).collect();
+            (
+                seed,
+                Settings { bug: Some(self), steps: self.is_rare.then(kept), ..Settings::default() },
+            )
+        })
+    }
+
     /// The seeds that a search tries: small clusters with one table, which enable what it needs and no other features.
-    pub fn seeds(self) -> impl Iterator<Item = u64> {
+    fn seeds(self) -> impl Iterator<Item = u64> {
         let is_promising = move |seed: &u64| {
             let plan = Plan::of(*seed);
             let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
@@ -239,8 +260,20 @@ impl Bug {
                 && strong == self.strong
                 && (self.split_table.is_none() || split_table == self.split_table)
                 && self.needs.iter().all(|event| plan.enables(*event))
-                && !self.avoids.iter().any(|event| plan.enables(*event))
+                && match self.is_rare {
+                    true => self.needs.iter().all(|event| is_repeated(&plan, *event)),
+                    false => !self.avoids.iter().any(|event| plan.enables(*event)),
+                }
         };
         (1..).filter(is_promising).take(SEARCH_SEEDS_MAX)
+    }
+}
+
+fn is_repeated(plan: &Plan, event: Event) -> bool {
+    let count = plan.steps.iter().filter(|step| step.event == event).count();
+    match event.kind() {
+        Kind::Fault => count >= 4,
+        Kind::Action => count >= 2,
+        _ => true,
     }
 }

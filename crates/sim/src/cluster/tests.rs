@@ -4,13 +4,13 @@
 //! the soak searches for the other planted bugs.
 
 use super::bugs::Bug;
-use super::run::{Settings, run};
+use super::run::run;
 
 #[test]
 fn a_planted_bug_is_found_and_replays() {
     let bug = Bug::named("early-cursor").unwrap();
-    let settings = Settings { bug: Some(bug), ..Settings::default() };
-    let mut outcomes = bug.seeds().map(|seed| run(seed, &settings));
-    let found = outcomes.find(|outcome| bug.is_revealed_by(outcome)).expect("no seed finds it");
+    let mut outcomes = bug.runs().map(|(seed, settings)| (run(seed, &settings), settings));
+    let (found, settings) =
+        outcomes.find(|(it, _)| bug.is_revealed_by(it)).expect("no seed finds it");
     assert_eq!(run(found.seed, &settings), found);
 }

@@ -61,12 +61,13 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 
 /// Searches for a seed that fails with a planted bug and passes without it; false if none does, or if it does not replay.
 fn find(bug: Bug) -> bool {
-    let settings = Settings { bug: Some(bug), ..Settings::default() };
-    let mut outcomes = (1..).zip(bug.seeds().map(|seed| run_seed(seed, &settings)));
-    let passes_otherwise = |seed| run_seed(seed, &Settings::default()).violations.is_empty();
-    let is_found =
-        |outcome: &Outcome| bug.is_revealed_by(outcome) && passes_otherwise(outcome.seed);
-    let Some((tried, found)) = outcomes.find(|(_, outcome)| is_found(outcome)) else {
+    let mut outcomes = (1..).zip(bug.runs().map(|(seed, it)| (run_seed(seed, &it), it)));
+    let is_found = |outcome: &Outcome, settings: &Settings| {
+        let without_bug = Settings { bug: None, ..settings.clone() };
+        bug.is_revealed_by(outcome) && run_seed(outcome.seed, &without_bug).violations.is_empty()
+    };
+    let Some((tried, (found, settings))) = outcomes.find(|(_, run)| is_found(&run.0, &run.1))
+    else {
         println!("{} was NOT found", bug.name);
         return false;
     };
