@@ -109,21 +109,18 @@ fn the_copies_of_a_deleted_table_expire_in_every_region() {
 
 /// Makes a table of region "b" global under the name "t", and adds replicas that become Active.
 fn share(cluster: &mut Cluster, table: TableId, regions: &[&str]) {
-    let (name, definition) = ("t".into(), definition());
-    cluster.done(Command::CreateGlobalTable {
-        name,
+    let mut change = |it| cluster.done(Command::If { expected: Vec::new(), commands: vec![it] });
+    let (name, definition) = (|| "t".to_owned(), definition());
+    change(Command::CreateGlobalTable {
+        name: name(),
         table,
         definition,
         region: "b".into(),
         at_ms: 1,
     });
     for region in regions {
-        cluster.done(Command::AddReplica { name: "t".into(), region: (*region).into(), at_ms: 1 });
-        cluster.done(Command::ReplicaActive {
-            name: "t".into(),
-            region: (*region).into(),
-            at_ms: 1,
-        });
+        change(Command::AddReplica { name: name(), region: (*region).into(), at_ms: 1 });
+        change(Command::ReplicaActive { name: name(), region: (*region).into(), at_ms: 1 });
     }
 }
 

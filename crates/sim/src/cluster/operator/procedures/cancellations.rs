@@ -67,7 +67,7 @@ async fn watch(operator: &mut Session) -> Option<(Arc<Host>, Operation)> {
     None
 }
 
-/// Operations with one id are told apart by their start times, where they have any.
+/// Operations with one id are distinguished by their start times, where they have any.
 fn check_listed(
     listed: &[Operation],
     cancelled: &[Operation],
