@@ -3,6 +3,7 @@
 use super::schedule::Attempt;
 use super::{regions, replicas, reports, serve};
 use crate::state::Comparator;
+use futures_util::FutureExt;
 use meridian_base::PartitionId;
 use meridian_replica::messages::comparison::{Difference, Subject};
 use meridian_runtime as rt;
@@ -39,8 +40,15 @@ async fn coordinate(node: &Arc<Comparator>) {
         node.options.comparison.interval.map_or(POLL_INTERVAL, |it| it.min(POLL_INTERVAL));
     loop {
         let _ = rt::timeout(interval, node.requested.notified()).await;
-        let mut saved = rt::now();
-        while let Some(attempt) = next_due(node) {
+        let (mut saved, mut is_synchronized) = (rt::now(), false);
+        loop {
+            // A comparison ends only a difference that its coordinator knows.
+            let is_requested = node.requested.notified().now_or_never().is_some();
+            if is_requested || (!is_synchronized && next_due(node).is_some()) {
+                reports::synchronize(node).await;
+                is_synchronized = true;
+            }
+            let Some(attempt) = next_due(node) else { break };
             let outcome = compare(node, attempt.subject).await;
             report(node, attempt.subject, &outcome);
             node.schedule().finish(attempt, outcome, node.options.clock.now_ms());

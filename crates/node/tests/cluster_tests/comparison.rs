@@ -10,7 +10,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::health::{Evidence, Report, Runbook, problems};
 use meridian_admin::types::{Comparisons, ReplaceReplicaRequest};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_base::{PartitionId, TableId};
+use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_comparison::reports;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
@@ -163,7 +163,7 @@ async fn a_replacement_that_would_lose_the_majority_is_refused() {
     let stopped = coordinator % 3 + 1;
     region.stop_node(stopped).await;
     let node = region.node(coordinator);
-    eventually("the node is silent", async || !node.answers(meridian_base::NodeId(stopped))).await;
+    eventually("the node is silent", async || !node.answers(NodeId(stopped))).await;
     let refusal = answered(async || match replace(node, id, coordinator).await {
         Err(AdminError::NotFound(why)) => Err(why),
         other => Ok(other),
@@ -198,6 +198,31 @@ async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split()
         minorities(&reports::show(&node.comparator, false).await.unwrap()).contains(&found)
     })
     .await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    put(region.node(1), "a", "v").await;
+    put(region.node(1), "b", "w").await;
+    let id = partition_of(region.node(1), "a");
+    let coordinator = id.0 % 3 + 1;
+    let other = coordinator % 3 + 1;
+    let node = region.node(other);
+    let (right, wrong) = (record(node, "a").await, record(node, "b").await);
+    plant(node, "a", Some(wrong)).await;
+    assert_eq!(minorities(&compare(node).await), [(id.0, vec![other])]);
+
+    region.node(coordinator).comparator.save().await;
+    region.stop_node(coordinator).await;
+    std::fs::remove_file(region.data(coordinator).join("comparisons.json")).unwrap();
+    plant(region.node(other), "a", Some(right)).await;
+    region.start_node(coordinator).await;
+    region.is_ready().await;
+    let restarted = region.node(coordinator);
+    eventually("the nodes are connected", async || restarted.answers(NodeId(other))).await;
+    assert_equal(&compare(region.node(other)).await);
     region.stop().await;
 }
 
