@@ -10,6 +10,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::environment::disk::erase;
 use meridian_admin::backend::AdminCall;
+use meridian_control::NodeState;
 use meridian_runtime as rt;
 use meridian_storage::{Control, Range};
 use std::sync::Arc;
@@ -148,11 +149,10 @@ async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
     let new = world.add_host(old.site, seeds);
     world.journal.event(Event::NodeReplaced, format_args!("node {} by node {}", old.id, new.id));
     let is_peer = |host: &Host| host.site == old.site && ![old.id, new.id].contains(&host.id);
+    let state = || Some(world.region_state(old.site.region)?.nodes().get(&new.id)?.state);
     let is_cancelled = || {
-        let state = world.region_state(old.site.region);
         world.was_cancellation_requested(&format!("add-node/{}", new.id))
-            && state
-                .is_some_and(|it| it.nodes().get(&new.id).is_some_and(|it| it.state.is_removed()))
+            && state().is_some_and(NodeState::is_removed)
     };
     let mut is_added = world.plan.auto_join;
     while !is_cancelled() {
@@ -161,11 +161,12 @@ async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
                 Ok(_) => is_added = true,
                 Err(why) => operator.wait(why).await,
             }
-        } else if new.is_ready() {
+        } else if new.is_ready() && state() == Some(NodeState::Active) {
+            // A node that is still joining can be ready, but its addition can be cancelled.
             return Some(new);
         } else {
             let readiness = new.node().map(|node| node.ready());
-            operator.wait(format!("node {}: {readiness:?}", new.id)).await;
+            operator.wait(format!("node {} is {:?}: {readiness:?}", new.id, state())).await;
         }
     }
     world.retire(&new);
