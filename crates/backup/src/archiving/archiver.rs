@@ -118,14 +118,16 @@ impl Archiver {
 
     async fn run(self, report: Report) {
         let mut retries = Retries::new(report, BACKOFF_MIN, BACKOFF_MAX);
+        let report = retries.report();
         let mut closed_ms = self.node.options.clock.now_ms();
         let (mut next_base, mut maintenance) = (None, Maintenance::default());
         let _parent = self.awaits_parent().then(|| self.pass_birth());
         loop {
             let attempt = async {
                 let Some(seal) = self.hosted.replica.marks().seal.clone() else {
-                    let Err(why) =
-                        self.attempt(&mut closed_ms, &mut next_base, &mut maintenance).await;
+                    let Err(why) = self
+                        .attempt(&report, &mut closed_ms, &mut next_base, &mut maintenance)
+                        .await;
                     return Err(why);
                 };
                 self.drain(&seal).await
@@ -144,6 +146,7 @@ impl Archiver {
     /// tidying, go on meanwhile.
     async fn attempt(
         &self,
+        report: &Report,
         closed_ms: &mut u64,
         next_base: &mut Option<NextBaseBackup>,
         maintenance: &mut Maintenance,
@@ -205,14 +208,18 @@ impl Archiver {
                 stored = ClosedCommitTime { position: progress.archived, ..closed };
             }
             self.measure(std::mem::replace(closed_ms, closed.commit_ms));
-            if rt::now() >= progress.check_at
-                && self.check(&mut progress, &described, next_base.is_some()).await?
-            {
+            let is_checked = rt::now() >= progress.check_at
+                && self.check(&mut progress, &described, next_base.is_some()).await?;
+            if is_checked {
                 progress.checkpoint = stored;
                 progress.check_at = rt::now() + self.node.check_every();
             }
             self.end_history(&mut progress, stored).await?;
             self.renew_base(&mut progress, next_base).await?;
+            // A watermark alone would hide a read-back or a base that keeps failing.
+            if is_checked && next_base.is_none() {
+                report.works(true);
+            }
             let (partition, saved) = (self.hosted.spec.partition, progress.saved);
             let kept = || self.kept(&described);
             let is_done = progress.check_base_at.is_none()

@@ -4,6 +4,7 @@ use crate::tasks::backoff::Backoff;
 use crate::tasks::task_board::Report;
 use meridian_runtime as rt;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An attempt that has gone on for so long works.
@@ -11,7 +12,7 @@ const SETTLED: Duration = Duration::from_secs(30);
 
 /// The attempts of one task.
 pub struct Retries {
-    report: Report,
+    report: Arc<Report>,
     backoff: Backoff,
     longest: Duration,
 }
@@ -20,7 +21,12 @@ impl Retries {
     /// Creates a retry loop with the given initial and maximum backoff.
     pub fn new(report: Report, shortest: Duration, longest: Duration) -> Self {
         report.works(true);
-        Retries { report, backoff: Backoff::new(shortest, longest), longest }
+        Retries { report: Arc::new(report), backoff: Backoff::new(shortest, longest), longest }
+    }
+
+    /// For an attempt that can tell that it works before it has gone on for long.
+    pub fn report(&self) -> Arc<Report> {
+        Arc::clone(&self.report)
     }
 
     /// Makes an attempt; [`Retries::wait`] comes after one that failed.

@@ -26,6 +26,7 @@ use meridian_model::KeyRange;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
 use meridian_partition::Consumer;
+use meridian_replica::tasks::task_board::TaskState;
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
@@ -231,6 +232,21 @@ async fn writes_go_on_while_the_store_fails_and_every_moment_comes_back() {
     }
     faults.is_archived().await;
     faults.compare(0).await;
+    faults.region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_is_no_longer_reported_once_the_archive_is_read_back() {
+    let mut faults = Faults::start(EngineKind::Memory, Duration::from_millis(200)).await;
+    faults.store.set(Fault::Refuses);
+    faults.write("refused").await;
+    let hosted = || faults.region.nodes.values().flat_map(|node| node.hosting.partitions());
+    let tasks = || hosted().flat_map(|one| one.tasks.all()).filter(|it| it.name == "archive");
+    let fails = || tasks().any(|it| matches!(it.state, TaskState::Fails { times: 3.., .. }));
+    eventually("the archive fails", async || fails()).await;
+    faults.store.set(Fault::None);
+    faults.is_let_go().await;
+    assert!(!fails());
     faults.region.stop().await;
 }
 
