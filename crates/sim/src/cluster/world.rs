@@ -51,6 +51,8 @@ pub struct World {
     pub waivers: Waivers,
     /// Rebuilding one of two regions removes the last other replica, and with it the limit, until it is set again.
     pub lacks_rpo_limit: AtomicBool,
+    /// Whether any operator has damaged an object of a table's history.
+    pub has_damaged_history: AtomicBool,
 }
 
 impl Deref for World {
@@ -81,6 +83,7 @@ impl World {
             cancellations: Mutex::default(),
             waivers: Waivers::default(),
             lacks_rpo_limit: false.into(),
+            has_damaged_history: AtomicBool::default(),
         });
         world.journal.world.get_or_init(|| Arc::downgrade(&world));
         let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();

@@ -6,6 +6,7 @@ use crate::cluster::hosts::object_store::Damage;
 use crate::cluster::record::event::Event;
 use meridian_runtime as rt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long after a repair a restore can still report the damage.
@@ -27,6 +28,7 @@ impl Archivist {
         };
         if matches!(source, Source::History(_)) {
             self.was_history_damaged = true;
+            world.has_damaged_history.store(true, Relaxed);
             if self.operator.dice.chance(300) {
                 paths = self.objects(store, "tables", 0);
                 paths.retain(|path| path.as_ref().contains("/bundles/"));

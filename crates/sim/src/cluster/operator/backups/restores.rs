@@ -17,6 +17,7 @@ use meridian_admin::types::{
 use meridian_control::region::BackupRecord;
 use meridian_wire::Operation;
 use serde_json::{Value, json};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How often something is requested that damage may have made impossible.
@@ -177,6 +178,9 @@ impl Archivist {
             table.at.is_some() && matches!(table.status, None | Some(TableState::Deleting))
         });
         let was_cancelled = is_deleted && self.world.was_cancellation_requested(&restore);
+        // The verification of a backup reads the later writes from the table's history.
+        let may_fail = may_fail
+            || purpose == RestorePurpose::Verify && self.world.has_damaged_history.load(Relaxed);
         match job.state {
             OperationState::Completed if is_active || purpose == RestorePurpose::Verify => {
                 journal.count(Event::RestoreJobCompleted);
