@@ -14,12 +14,12 @@
 use crate::buckets::Buckets;
 use crate::bundles::pace::Pace;
 use crate::bundles::queue::UploadQueue;
+use crate::copy_attempts::CopyAttempts;
 use crate::last_windows::LastWindows;
 use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
-use crate::vaults::attempts::CopyAttempts;
 use crate::workspace::{MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::Restorable;

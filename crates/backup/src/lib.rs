@@ -18,6 +18,7 @@ pub mod archiving;
 pub mod backups;
 pub mod buckets;
 pub mod bundles;
+pub mod copy_attempts;
 pub mod folder_store;
 pub mod inventory;
 pub mod jobs;

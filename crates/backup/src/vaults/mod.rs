@@ -12,7 +12,6 @@
 //!
 //! Tested by `cluster_tests/backup/vaults.rs`.
 
-pub mod attempts;
 pub mod checks;
 pub mod copier;
 pub mod error;

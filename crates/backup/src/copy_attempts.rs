@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct CopyAttempts(Mutex<Vec<(String, BackupId)>>);
 
 /// Ends when it is dropped.
-pub(super) struct Attempt<'a> {
+pub(crate) struct Attempt<'a> {
     all: &'a CopyAttempts,
     copy: (String, BackupId),
 }
@@ -18,7 +18,7 @@ impl CopyAttempts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn begin(&self, vault: &str, backup: BackupId) -> Attempt<'_> {
+    pub(crate) fn begin(&self, vault: &str, backup: BackupId) -> Attempt<'_> {
         let copy = (vault.to_owned(), backup);
         self.lock().push(copy.clone());
         Attempt { all: self, copy }
