@@ -152,6 +152,23 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
                 || other.site == site && other.version > change.version && !other.is_local
         })
     };
+    let is_own = |change: &Change| {
+        changes
+            .iter()
+            .any(|it| it.is_local && it.version == change.version && it.site.region == site.region)
+    };
+    // A write that keeps the value is no change, so the value remains that of the region which set it.
+    let keeps_foreign_value = |change: &Change| {
+        let of_item = || changes.iter().filter(|it| it.key == change.key);
+        of_item().find(|it| it.is_local && it.version == change.version).is_some_and(|write| {
+            let up_to_write =
+                of_item().rev().filter(|it| it.site == write.site && it.version <= write.version);
+            up_to_write
+                .take_while(|it| it.value == write.value)
+                .last()
+                .is_some_and(|it| !is_own(it))
+        })
+    };
     let (mut values, mut latest) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
     for change in changes.iter().filter(|it| it.site == site || trigger.table == STRONG) {
         let before = latest.insert(&change.key, change.value).flatten();
@@ -167,18 +184,14 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
             copies.count() > 1
                 && received.get(&change.key).is_some_and(|it| it.contains(&change.value))
         };
-        let is_predecessors = || {
-            changes.iter().any(|it| {
-                it.is_local && it.version == change.version && it.site.region == site.region
-            })
-        };
         if before != change.value
-            && (change.is_local || trigger.region.is_some() || is_inherited && is_predecessors())
+            && (change.is_local || trigger.region.is_some() || is_inherited && is_own(change))
         {
             // A region that was rebuilt before the finalization does not deliver its predecessor's writes in origin mode.
             let is_optional = is_inherited
                 && (is_obsolete(change)
                     || is_delivered_by_either()
+                    || trigger.region.is_none() && keeps_foreign_value(change)
                     || world.plan.feature_level < FeatureLevel::LATEST);
             values
                 .entry(change.key.clone())
