@@ -110,9 +110,11 @@ impl Membership {
     pub async fn node_remove(&self, id: u64, force: bool) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         let known = self.confirmed_node(node).await?;
-        let drains = !force
-            && self.answers(node)
-            && matches!(known.state, NodeState::Active | NodeState::Draining);
+        let is_graceful = !force && matches!(known.state, NodeState::Active | NodeState::Draining);
+        let drains = is_graceful && self.answers(node);
+        if is_graceful && !drains {
+            self.check_majorities_without(node)?;
+        }
         if self.is_fenced() {
             self.await_removal(
                 node,
@@ -143,6 +145,32 @@ impl Membership {
             rt::sleep(POLL_INTERVAL).await;
         }
         Ok(NodeChanged { node: id, state: types::NodeState::Removed, warnings: Vec::new() })
+    }
+
+    /// A group changes its voters only with a majority of the old ones, so it could never replace such a node.
+    fn check_majorities_without(&self, node: NodeId) -> Result<(), AdminError> {
+        let state = self.control.region_state();
+        let remains = |voter: &&NodeId| {
+            **voter != node && state.nodes().get(*voter).is_some_and(|it| !it.state.is_removed())
+        };
+        for record in state.partitions().values() {
+            let Some(table) = state.table_by_id(record.table) else { continue };
+            // A strong partition has voters in other regions too, until it shrinks into this one.
+            let is_local =
+                table.strong_of(record.id).is_none_or(|it| it.phase.keeper() == Some(state.name()));
+            let voters = &record.replicas.voters;
+            let is_needed =
+                voters.contains(&node) && voters.iter().filter(remains).count() * 2 <= voters.len();
+            if is_local && is_needed && !state.is_disposable(table) {
+                return Err(AdminError::Refused(format!(
+                    "node {node} does not respond, and partition {} of table {} has no majority in this region \
+                     without it: start the node and repeat the command. If its data is lost, see \
+                     docs/operations/damaged-data.md, or remove it regardless with --force",
+                    record.id, table.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn await_removal(

@@ -1,7 +1,9 @@
 //! Additions, drains and removals of nodes that are interrupted, cancelled or delayed.
 
 use crate::cluster_tests::harness::fleet::Fleet;
-use crate::cluster_tests::harness::testing::{answered, change, eventually, make_table};
+use crate::cluster_tests::harness::testing::{
+    answered, change, eventually, make_table, put, strong_get,
+};
 use meridian_admin::backend::AdminError;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
@@ -14,6 +16,7 @@ use meridian_placement::planner::steps::step_here;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_runtime as rt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Waits until both control groups show a node in a state.
@@ -155,5 +158,36 @@ async fn a_node_that_removes_itself_waits_until_it_has_no_vote() {
         suspend(false);
     };
     tokio::join!(removal, resumption);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_node_is_not_removed_while_a_partition_needs_its_vote() {
+    let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    let node = Arc::clone(fleet.node(1));
+    eventually("all vote", async || global_voters(&node) == ([1, 2, 3].map(NodeId).into(), true))
+        .await;
+    fleet.has_three_voters().await;
+    // Node 3 keeps its votes in the control groups, but gets no replica of the table.
+    answered(async || node.membership.node_drain(3).await).await;
+    await_state(&fleet, 3, NodeState::Draining).await;
+    make_table(&node).await;
+    put(&node, "k", "kept").await;
+    fleet.stop_node(2).await;
+    eventually("node 2 is silent", async || !node.answers(NodeId(2))).await;
+    answered(async || match node.membership.node_remove(2, false).await {
+        Err(AdminError::Refused(reason)) if reason.contains("table t has no majority") => Ok(()),
+        other => Err(other),
+    })
+    .await;
+    await_state(&fleet, 2, NodeState::Active).await;
+
+    fleet.start(2, &[]).await;
+    answered(async || node.membership.cancel_drain(NodeId(3)).await).await;
+    fleet.has_three_voters().await;
+    fleet.stop_node(2).await;
+    eventually("node 2 is silent again", async || !node.answers(NodeId(2))).await;
+    answered(async || node.membership.node_remove(2, false).await).await;
+    assert_eq!(strong_get(&node, "t", "k").await.as_deref(), Some("kept"));
     fleet.stop().await;
 }
