@@ -216,12 +216,13 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
     fail("region-1").await;
     fail("region-2").await;
     cluster.node(3).options.switch.set(true);
-    cluster.put(1, "left-behind", "v").await;
-    let written = tokio::time::Instant::now();
     eventually("the others have a quorum", async || {
         !node.region_answers("region-3") && node.replication.confirm_global().await
     })
     .await;
+    // Only now is it certain that region 3 has stopped receiving.
+    cluster.put(1, "left-behind", "v").await;
+    let written = tokio::time::Instant::now();
     let known = || node.control.global_state().regions()["region-1"].clone();
     let force = async {
         eventually("it has begun", async || known().status == RegionStatus::Recovering).await;
