@@ -2,10 +2,11 @@
 //! runtime when the serving threads leave a core idle, and otherwise gives them a tenth of a core.
 
 use std::sync::OnceLock;
+use std::thread::ScopedJoinHandle;
 use tokio::runtime::{Builder, Runtime};
 
 /// How nice its threads are: weight 110, where a thread that serves has 1,024.
-const NICENESS: i32 = 10;
+pub(super) const NICENESS: i32 = 10;
 
 /// The runtime, started by the first who needs it; it lives as long as the process.
 pub(super) fn runtime() -> &'static Runtime {
@@ -27,6 +28,23 @@ pub(super) fn isolated_runtime() -> &'static Runtime {
         let built = Builder::new_multi_thread().thread_name("isolated").enable_all().build();
         built.expect("the system has threads for another runtime")
     })
+}
+
+/// Blocks until a low-priority thread has done the work. If the system has no thread to spare, the caller does it.
+pub(super) fn run_on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let mut work = Some(meridian_base::panics::inherit(work));
+    let mut run = || work.take().expect("it runs once")();
+    let joined = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("aside".into()).spawn_scoped(scope, || {
+            give_way();
+            run()
+        });
+        thread.map(ScopedJoinHandle::join)
+    });
+    match joined {
+        Ok(result) => result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => run(),
+    }
 }
 
 /// Lowers the priority of this thread. If that is refused, the thread keeps its normal priority.

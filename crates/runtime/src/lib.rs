@@ -14,13 +14,17 @@ mod knobs;
 pub mod long_work;
 mod process_clock;
 mod simulation;
+mod task_group;
+mod tick;
 
 pub use interception::{Interceptor, Point, intercept, set_interceptor};
 pub use knobs::{Knobs, Planted, batch_size, is_planted, knobs, set_knobs};
 pub use simulation::{
-    Panicked, Process, conduct, current_process, has_panicked, kill, pause, resume, simulate,
-    simulating, stop_simulation, trace, trace_hash,
+    Panicked, Process, conduct, current_process, has_panicked, kill, pause, polls, resume,
+    simulate, simulating, stop_simulation, trace, trace_hash,
 };
+pub use task_group::TaskGroup;
+pub use tick::{next_tick, tick};
 
 use rand::Rng;
 use rustix::time::ClockId;

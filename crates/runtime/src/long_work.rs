@@ -2,11 +2,14 @@
 //! probes, Raft and point requests.
 //!
 //! The calling thread passes its other tasks to a new worker and then does the work itself, so the work may borrow.
-//! Other futures of the same task do not progress meanwhile. The work keeps its priority, because a client waits for it.
+//! Other futures of the same task do not progress meanwhile.
+//!
+//! Work that must yield to point requests runs on a new thread instead, because only a privileged process could restore
+//! the priority of its own.
 //!
 //! # Invariants
 //!
-//! - At most one piece of work runs per core.
+//! - At most one piece of work of each priority runs per core.
 //! - In a simulation the work runs in place and uses no state that threads share.
 //!
 //! Tested below.
@@ -19,18 +22,43 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// The total size of the results that may wait to be encoded.
 const HELD_BYTES_MAX: u32 = 256 << 20;
 
-static CORES: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
+/// By [`Priority`], so that urgent work never waits for a thread that the kernel neglects.
+static CORES: LazyLock<[Semaphore; 2]> = LazyLock::new(|| {
+    [std::thread::available_parallelism().map_or(1, usize::from); 2].map(Semaphore::new)
+});
 static HELD_BYTES: Semaphore = Semaphore::const_new(HELD_BYTES_MAX as usize);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    Normal,
+    /// The work may hold a lock that a write needs only for a lookup, and sees no task-local state.
+    Low,
+}
 
 /// Runs work whose input is small, or is charged to a memory limit.
 pub async fn run<T>(work: impl FnOnce() -> T) -> T {
+    on_core(Priority::Normal, work).await
+}
+
+/// As [`run`], at a priority. `prepare` runs first, at the caller's own priority, and returns the work.
+pub async fn run_at<T: Send, W: FnOnce() -> T + Send>(
+    priority: Priority,
+    prepare: impl FnOnce() -> W,
+) -> T {
+    let work = || match priority {
+        Priority::Low if !simulating() => super::background::run_on_new_thread(prepare()),
+        Priority::Low | Priority::Normal => prepare()(),
+    };
+    on_core(priority, work).await
+}
+
+async fn on_core<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
     if simulating() {
         preempt().await;
         return work();
     }
     let began = super::now();
-    let _core = CORES.acquire().await;
+    let _core = CORES[priority as usize].acquire().await;
     metrics::histogram!("meridian_long_work_wait_seconds").record(began.elapsed());
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
@@ -72,6 +100,22 @@ mod tests {
         has_begun.await.unwrap();
         tokio::spawn(tokio::time::sleep(Duration::from_millis(1))).await.unwrap();
         assert!(release.send(()).is_ok(), "the probe did not wait for the work");
+    }
+
+    #[tokio::test]
+    async fn only_low_priority_work_is_nicer_than_its_caller() {
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let prepare = || {
+            let prepared = nice();
+            move || [prepared, nice()]
+        };
+        let own = nice();
+        assert_eq!(run_at(Priority::Normal, prepare).await, [own, own]);
+        assert_eq!(
+            run_at(Priority::Low, prepare).await,
+            [own, own.max(crate::background::NICENESS)]
+        );
+        assert_eq!(nice(), own);
     }
 
     #[test]

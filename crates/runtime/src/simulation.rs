@@ -79,6 +79,7 @@ struct Simulation {
     /// The last reading of the virtual clock, and the turns since it first had that value.
     instant: Option<Instant>,
     turns: u64,
+    polls: u64,
 }
 
 /// Receives wake-ups. A waker can be called while the simulation is borrowed, or after its end.
@@ -165,6 +166,7 @@ pub fn simulate(seed: u64) {
         trace: 0,
         instant: None,
         turns: 0,
+        polls: 0,
     };
     SIMULATION.with(|s| *s.borrow_mut() = Some(simulation));
 }
@@ -200,6 +202,11 @@ pub fn trace(value: u64) {
 /// A hash of all scheduling decisions and observations so far. Two runs of a seed must agree on it.
 pub fn trace_hash() -> u64 {
     with(|s| s.trace).unwrap_or_default()
+}
+
+/// How often the tasks of this thread's simulation have been polled.
+pub fn polls() -> u64 {
+    with(|s| s.polls).unwrap_or_default()
 }
 
 /// The next random number of this thread's seed; none outside of a simulation.
@@ -343,6 +350,7 @@ impl Simulation {
 
     /// Counts a turn, and returns about how many there were since virtual time last advanced.
     fn count_turn(&mut self) -> u64 {
+        self.polls += 1;
         self.turns += 1;
         if self.turns.is_multiple_of(TURNS_PER_CLOCK_READING) || self.turns > TURNS_PER_INSTANT_MAX
         {
