@@ -24,6 +24,10 @@ pub struct Frame {
     /// With Proof and Welcome: the last report that the sender has from the receiver. Older releases ignore it.
     #[prost(message, optional, tag = "6")]
     pub remembered: ::core::option::Option<StartMark>,
+    /// From the dialler of a session, from version 6 on: no call is pending. Until its next frame, neither side sends
+    /// keepalives or expects any.
+    #[prost(bool, tag = "7")]
+    pub dormant: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartMark {
@@ -607,4 +611,4 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-// fingerprint 83cb159a22bfb088
+// fingerprint 427c278861b8e190

@@ -49,6 +49,8 @@ pub const REQUEST_TIMING: u32 = 5;
 pub const SHARED_OBSERVATIONS: u32 = 5;
 /// From this version on nodes support feature level 4.
 pub const TAKEOVERS: u32 = 6;
+/// From this version on an unused connection can do without keepalives.
+pub(crate) const DORMANT_SESSIONS: u32 = 6;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use crate::client::session::check_size;
 use crate::config::PAYLOAD_BYTES_MAX;
 use crate::connection::dial::Dialled;
 use crate::connection::frame_reader::FrameReader;
+use crate::connection::keepalive::Keepalives;
 use crate::connection::outbound;
 use crate::meter::{Direction, Meter};
 use crate::proto::{Frame, Part, PartStep};
@@ -59,8 +60,8 @@ where
         return Err(CallError::Unknown);
     }
     let frames = frames(kind, header, chunks, meter);
-    let body =
-        outbound::body(frames, timing.keepalive, dialled.delay, dialled.path, &dialled.peer.fence);
+    let keepalives = Keepalives::new(timing.keepalive, dialled.ear.heard());
+    let body = outbound::body(frames, keepalives, dialled.delay, dialled.path, &dialled.peer.fence);
     // If nobody takes it the connection is broken, which reading finds out.
     let _ = dialled.body.send(body);
     let mut ear = dialled.ear;

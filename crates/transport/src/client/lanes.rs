@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_base::NodeId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::client::link::Link;
@@ -61,9 +61,18 @@ impl Lanes {
         meter: &Meter,
         changes: &Arc<watch::Sender<u64>>,
     ) -> Lanes {
+        let urgent_lost = Arc::new(Notify::new());
         let link = |lane| {
             let (address, changes) = (address.clone(), Arc::clone(changes));
-            Link::start(to, lane, address, config.clone(), meter.clone(), changes)
+            Link::start(
+                to,
+                lane,
+                address,
+                config.clone(),
+                meter.clone(),
+                changes,
+                Arc::clone(&urgent_lost),
+            )
         };
         Lanes { urgent: link(Lane::Urgent), items: link(Lane::Items), bulk: link(Lane::Bulk) }
     }

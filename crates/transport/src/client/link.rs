@@ -5,6 +5,7 @@
 //! - At most one session takes calls at any time.
 //! - A changed address or node id takes effect immediately. Failed attempts back off from
 //!   `backoff_min` to `backoff_max`.
+//! - When the urgent session is lost, the dormant ones are replaced, because they would not notice the same fault.
 //! - A problem is logged when it appears or changes, not at every attempt.
 //!
 //! Tested by `tests/links.rs`.
@@ -75,6 +76,8 @@ struct Shared {
     problem: Mutex<Option<String>>,
     /// Counts what happens to the links of this node.
     changes: Arc<watch::Sender<u64>>,
+    /// Shared by the links to one peer.
+    urgent_lost: Arc<Notify>,
 }
 
 impl Link {
@@ -86,6 +89,7 @@ impl Link {
         config: PeerConfig,
         meter: Meter,
         changes: Arc<watch::Sender<u64>>,
+        urgent_lost: Arc<Notify>,
     ) -> Link {
         let shared = Arc::new(Shared {
             to,
@@ -100,6 +104,7 @@ impl Link {
             disconnected_at: Mutex::new(Some(Instant::now())),
             problem: Mutex::new(None),
             changes,
+            urgent_lost,
         });
         shared.meter_connected(false);
         let task = rt::spawn(shared.clone().run()).abort_handle();
@@ -189,7 +194,8 @@ impl Shared {
                         self.report(&address, &dialled);
                         meter.encrypted(dialled.secrecy == Secrecy::Encrypted);
                     }
-                    let (session, reader) = session::start(dialled, &timing, &self.meter);
+                    let (session, reader) =
+                        session::start(dialled, self.lane == Lane::Urgent, &timing, &self.meter);
                     if !std::mem::take(&mut first)
                         && let Some(meter) = &self.peer_meter
                     {
@@ -244,9 +250,19 @@ impl Shared {
     ) {
         self.connected(Some(Arc::new(session)));
         *lock(&self.problem) = None;
+        let heard = Arc::clone(reader.heard());
+        let is_doubtful = async {
+            loop {
+                self.urgent_lost.notified().await;
+                if heard.is_dormant() {
+                    return;
+                }
+            }
+        };
         let end = tokio::select! {
             biased;
             () = self.moved(address, node) => End::Closing,
+            () = is_doubtful => End::Lost("the urgent connection was lost".to_owned()),
             end = reader.run() => end,
         };
         self.connected(None);
@@ -258,6 +274,9 @@ impl Shared {
                 let lane = self.lane;
                 tracing::info!(peer = %self.to, ?lane, address = address.addr, reason, "lost the connection to a peer");
                 *lock(&self.problem) = Some(reason);
+                if lane == Lane::Urgent {
+                    self.urgent_lost.notify_waiters();
+                }
             }
         }
     }

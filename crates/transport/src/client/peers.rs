@@ -114,7 +114,7 @@ impl Peers {
             }
             Ok(Err(DialError::Unreachable { .. })) | Err(_) => return Err(CallError::NotSent),
         };
-        let (session, reader) = session::start(dialled, &config.timing, &self.0.meter);
+        let (session, reader) = session::start(dialled, true, &config.timing, &self.0.meter);
         tokio::select! {
             biased;
             result = session.call(kind, payload, deadline) => result,

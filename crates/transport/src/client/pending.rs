@@ -80,6 +80,10 @@ impl Pending {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).waiting.is_empty()
+    }
+
     /// The newest call that was answered, whether or not anybody waited for it.
     pub(crate) fn last_answered(&self) -> u64 {
         lock(&self.0).last_answered

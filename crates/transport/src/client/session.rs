@@ -17,12 +17,14 @@ use crate::client::pending::Pending;
 use crate::client::round_trip::RoundTrips;
 use crate::config::PAYLOAD_BYTES_MAX;
 use crate::connection::dial::{Dialled, Line};
-use crate::connection::frame_reader::FrameReader;
+use crate::connection::frame_reader::{FrameReader, Heard};
+use crate::connection::keepalive::Keepalives;
 use crate::connection::outbound;
 use crate::connection::outbox::{Outbox, Outgoing};
 use crate::injection::faults::Faults;
 use crate::meter::Meter;
 use crate::proto::{Message, Role};
+use crate::protocol::DORMANT_SESSIONS;
 use crate::{CallError, Kind, Payload, Timing};
 
 /// How long a session that takes no new calls may wait for its last answers.
@@ -56,13 +58,23 @@ pub(crate) enum End {
     Lost(String),
 }
 
-/// Starts a session on a connection.
-pub(crate) fn start(dialled: Dialled, timing: &Timing, meter: &Meter) -> (Session, Reader) {
+/// Starts a session on a connection. Unless it is urgent, it becomes dormant while it is unused.
+pub(crate) fn start(
+    dialled: Dialled,
+    is_urgent: bool,
+    timing: &Timing,
+    meter: &Meter,
+) -> (Session, Reader) {
     let pending = Arc::new(Pending::default());
     let (outbox, packer) = Outbox::new(Some(pending.clone()), meter.clone());
     let (faults, round_trips) = (dialled.path.faults.clone(), RoundTrips::default());
-    let body =
-        outbound::body(packer, timing.keepalive, dialled.delay, dialled.path, &dialled.peer.fence);
+    let may_be_dormant = !is_urgent && dialled.peer.protocol >= DORMANT_SESSIONS;
+    // A listener in another region tolerates a longer silence, and nothing waits for it to notice one.
+    let interval =
+        timing.keepalive.max(if dialled.is_far { timing.far / 2 } else { Duration::ZERO });
+    let keepalives = Keepalives::new(interval, dialled.ear.heard())
+        .dormant_without(may_be_dormant.then(|| pending.clone()));
+    let body = outbound::body(packer, keepalives, dialled.delay, dialled.path, &dialled.peer.fence);
     // If nobody takes it the connection is broken, which the reader finds out.
     let _ = dialled.body.send(body);
     let grace = timing.connect_grace;
@@ -165,6 +177,10 @@ pub(crate) fn check_size(payload: &Bytes) -> Result<(), CallError> {
 }
 
 impl Reader {
+    pub(crate) fn heard(&self) -> &Arc<Heard> {
+        self.ear.heard()
+    }
+
     /// Reads answers until the session ends. May be dropped and called again.
     pub(crate) async fn run(&mut self) -> End {
         loop {

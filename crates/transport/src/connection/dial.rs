@@ -65,6 +65,8 @@ pub(crate) struct Dialled {
     pub(crate) peer: Peer,
     /// The delay to the peer's region.
     pub(crate) delay: Duration,
+    /// Whether the peer is in another region.
+    pub(crate) is_far: bool,
     pub(crate) path: Path,
     /// What the peer sends.
     pub(crate) ear: FrameReader,
@@ -315,7 +317,8 @@ async fn introduce(
     let delay = config.delay_to(&peer.region);
     let ear =
         FrameReader::new(inbound, heard, config.silence_max(&peer.region), peer.fence.clone());
-    Ok(Dialled { peer, delay, path, ear, body: sender.body, line, secrecy })
+    let is_far = config.silence_max(&peer.region) > config.timing.silence_max;
+    Ok(Dialled { peer, delay, is_far, path, ear, body: sender.body, line, secrecy })
 }
 
 /// Spawns a connection's tasks and can end them.

@@ -4,18 +4,20 @@
 //!
 //! - Silence is measured in received bytes, not frames, because a large frame can take long on a
 //!   slow link.
-//! - Time during which this side was not reading does not count as silence.
+//! - Time during which this side was not reading, or the connection was dormant, does not count as silence.
 //!
 //! Tested by `tests/`.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::task::AtomicWaker;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
@@ -30,16 +32,49 @@ pub(crate) struct Heard {
     base: Instant,
     /// Milliseconds since `base`, plus one; 0 is never.
     at: AtomicU64,
+    is_dormant: AtomicBool,
+    /// By [`Half`].
+    sleepers: [AtomicWaker; 2],
+}
+
+/// One of the two tasks that keep a connection's timers.
+#[derive(Clone, Copy)]
+pub(crate) enum Half {
+    Reader,
+    Writer,
 }
 
 impl Heard {
     /// Nothing was heard yet.
     pub(crate) fn new() -> Arc<Heard> {
-        Arc::new(Heard { base: Instant::now(), at: AtomicU64::new(0) })
+        let (at, is_dormant, sleepers) = Default::default();
+        Arc::new(Heard { base: Instant::now(), at, is_dormant, sleepers })
+    }
+
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.is_dormant.load(Ordering::Acquire)
+    }
+
+    /// Stops or resumes this side's keepalives, and its measurement of the peer's silence.
+    pub(crate) fn set_dormant(&self, is_dormant: bool) {
+        if self.is_dormant() == is_dormant {
+            return;
+        }
+        self.note();
+        self.is_dormant.store(is_dormant, Ordering::Release);
+        self.sleepers.iter().for_each(AtomicWaker::wake);
+    }
+
+    pub(crate) fn poll_awake(&self, half: Half, cx: &Context<'_>) -> Poll<()> {
+        if !self.is_dormant() {
+            return Poll::Ready(());
+        }
+        self.sleepers[half as usize].register(cx.waker());
+        if self.is_dormant() { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Something was heard now.
-    fn note(&self) {
+    pub(super) fn note(&self) {
         let since = self.base.elapsed().as_millis();
         self.at.store(u64::try_from(since).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
     }
@@ -156,10 +191,18 @@ impl FrameReader {
         FrameReader { inbound, heard, silence_max, fence, alarm: Box::pin(sleep(silence_max)) }
     }
 
+    pub(crate) fn heard(&self) -> &Arc<Heard> {
+        &self.heard
+    }
+
     /// The next frame, or why there will be none. May be dropped and called again.
     pub(crate) async fn next(&mut self) -> Result<Frame, String> {
         let begin = Instant::now();
         loop {
+            let alarm = poll_fn(|cx| {
+                ready!(self.heard.poll_awake(Half::Reader, cx));
+                self.alarm.as_mut().poll(cx)
+            });
             tokio::select! {
                 // A process that stood still reads what came meanwhile before it calls it silence.
                 biased;
@@ -167,7 +210,7 @@ impl FrameReader {
                     let mut frame = frame?;
                     return self.fence.check(&mut frame).map(|()| frame);
                 }
-                () = &mut self.alarm => {
+                () = alarm => {
                     let last = self.heard.last().map_or(begin, |last| last.max(begin));
                     if last + self.silence_max <= self.alarm.deadline() {
                         return Err(format!("nothing received for {:?}", self.silence_max));

@@ -4,7 +4,6 @@
 //! # Invariants
 //!
 //! - No part of the body is sent before the handshake is complete.
-//! - An idle side sends an empty frame every keepalive interval.
 //!
 //! Tested by `tests/`.
 
@@ -13,11 +12,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use meridian_runtime as rt;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, Sleep, sleep};
 
+use crate::connection::keepalive::Keepalives;
 use crate::incarnations::Fence;
 use crate::injection::delay::Delayed;
 use crate::injection::faults::{ImpairedFrames, Path};
@@ -32,7 +30,7 @@ pub(crate) type Body = Pin<Box<dyn Stream<Item = Frame> + Send>>;
 /// Adds keepalives, incarnations and delay to frames.
 pub(crate) fn body<S>(
     frames: S,
-    keepalive: Duration,
+    keepalives: Keepalives,
     delay: Duration,
     path: Path,
     fence: &Fence,
@@ -40,7 +38,7 @@ pub(crate) fn body<S>(
 where
     S: Stream<Item = Frame> + Send + Unpin + 'static,
 {
-    let alive = ImpairedFrames::new(Alive::new(frames, keepalive).map(fence.announcer()), path);
+    let alive = ImpairedFrames::new(keepalives.added_to(frames).map(fence.announcer()), path);
     if delay.is_zero() {
         Box::pin(alive)
     } else {
@@ -98,48 +96,6 @@ impl Stream for Outbound {
                 Outbound::Ended => return Poll::Ready(None),
             };
             *self = next;
-        }
-    }
-}
-
-/// Adds keepalives to a stream of frames. All streams of a process send theirs at the same moments, so that an idle
-/// node wakes once for all of them.
-struct Alive<S> {
-    frames: S,
-    keepalive: Duration,
-    spoke: Instant,
-    alarm: Pin<Box<Sleep>>,
-}
-
-impl<S> Alive<S> {
-    fn new(frames: S, keepalive: Duration) -> Alive<S> {
-        let phase = u64::try_from(rt::uptime().as_micros() % keepalive.as_micros().max(1));
-        let alarm = Box::pin(sleep(keepalive - Duration::from_micros(phase.unwrap_or(0))));
-        Alive { frames, keepalive, spoke: Instant::now(), alarm }
-    }
-}
-
-impl<S: Stream<Item = Frame> + Unpin> Stream for Alive<S> {
-    type Item = Frame;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
-        let this = &mut *self;
-        if let Poll::Ready(frame) = Pin::new(&mut this.frames).poll_next(cx) {
-            this.spoke = Instant::now();
-            return Poll::Ready(frame);
-        }
-        loop {
-            ready!(this.alarm.as_mut().poll(cx));
-            let (now, mut next) = (Instant::now(), this.alarm.deadline());
-            while next <= now {
-                next += this.keepalive;
-            }
-            this.alarm.as_mut().reset(next);
-            // A stream is therefore silent for at most 1.25 intervals.
-            if now >= this.spoke + this.keepalive / 4 {
-                this.spoke = now;
-                return Poll::Ready(Some(Frame::default()));
-            }
         }
     }
 }

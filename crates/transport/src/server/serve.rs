@@ -48,6 +48,11 @@ pub trait Handler: Send + Sync + 'static {
     /// caller as [`crate::CallError::Refused`].
     async fn handle(&self, from: NodeId, kind: Kind, payload: Bytes) -> Result<Bytes, String>;
 
+    /// The tasks among which a call is to be handled. By default it gets a task of its own.
+    fn task_group(&self, _kind: Kind, _payload: &Bytes) -> Option<rt::TaskGroup> {
+        None
+    }
+
     /// Takes a transfer and answers it. By default none is taken.
     async fn receive(
         &self,

@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - Each request is handled in a task of its own, at most [`IN_FLIGHT_MAX`] of a session; when
-//!   they are all busy the session is not read, which slows its sender down.
+//! - The requests of a session are handled concurrently and answered independently. While [`IN_FLIGHT_MAX`] are in
+//!   progress, the session is not read, which slows its sender down.
 //! - A request's handler that has begun is never cancelled, not even by the end of the server.
 //! - A draining session still responds to incoming requests until its dialler has finished sending.
 //!
@@ -28,6 +28,7 @@ use crate::connection::dial::Purpose;
 use crate::connection::encryption::Refusals;
 use crate::connection::frame_reader::{FrameReader, Inbound};
 use crate::connection::incoming::Remote;
+use crate::connection::keepalive::Keepalives;
 use crate::connection::outbound::{self, FrameWriter, Outbound};
 use crate::connection::outbox::{Outbox, Outgoing, WeakOutbox};
 use crate::handshake::{self, HandshakeError, Peer};
@@ -126,6 +127,7 @@ impl peer_server::Peer for Service {
 /// What a session met next.
 enum Event {
     Messages(Vec<Message>),
+    Dormant,
     Gone(String),
     Drain,
 }
@@ -173,7 +175,8 @@ impl Shared {
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;
         let (outbox, packer) = Outbox::new(None, self.meter.clone());
-        let body = outbound::body(packer, timing.keepalive, delay, remote.path, &peer.fence);
+        let keepalives = Keepalives::new(timing.keepalive, &remote.heard);
+        let body = outbound::body(packer, keepalives, delay, remote.path, &peer.fence);
         if sender.body.send(body).is_err() {
             return;
         }
@@ -185,7 +188,9 @@ impl Shared {
         let mut draining = false;
         loop {
             match next_event(&mut ear, &mut stage, draining).await {
+                Event::Dormant => ear.heard().set_dormant(!draining),
                 Event::Messages(messages) => {
+                    ear.heard().set_dormant(false);
                     self.meter.received(&messages);
                     for message in messages {
                         self.dispatch(&peer, message, &outbox, &busy).await;
@@ -193,6 +198,7 @@ impl Shared {
                 }
                 Event::Drain => {
                     draining = true;
+                    ear.heard().set_dormant(false);
                     // A queue without room has a peer that hears nothing, and drains all the same.
                     let _ = outbox.push(Outgoing::Closing, timing.connect_grace).await;
                 }
@@ -206,7 +212,7 @@ impl Shared {
         // answers of handlers that are still busy.
     }
 
-    /// Handles one message in a task of its own, as soon as one may start.
+    /// Starts to handle one message, as soon as the session has room for it.
     async fn dispatch(
         &self,
         peer: &Peer,
@@ -222,10 +228,12 @@ impl Shared {
         let handler = self.handler.clone();
         let outbox = outbox.downgrade();
         let from = peer.node;
-        rt::spawn_unboxed(async move {
+        let kind = Kind::from_wire(message.kind);
+        let tasks = kind.and_then(|kind| handler.task_group(kind, &message.payload));
+        let task = async move {
             let id = message.id;
             let handling = pin!(async {
-                match Kind::from_wire(message.kind) {
+                match kind {
                     Some(kind) => handler.handle(from, kind, message.payload).await,
                     None => Err(format!("unknown message kind {}", message.kind)),
                 }
@@ -239,7 +247,11 @@ impl Shared {
                 }
             }
             drop(permit);
-        });
+        };
+        match tasks {
+            Some(tasks) => tasks.spawn(Box::pin(task)),
+            None => rt::spawn_unboxed(task),
+        }
     }
 
     async fn transfer(&self, remote: Remote, sender: FrameWriter, mut inbound: Inbound) {
@@ -248,7 +260,8 @@ impl Shared {
         let timing = &self.config.timing;
         let (answer, answered) = oneshot::channel();
         let frames = Box::pin(stream::once(answered).filter_map(|frame| async { frame.ok() }));
-        let body = outbound::body(frames, timing.keepalive, delay, remote.path, &peer.fence);
+        let keepalives = Keepalives::new(timing.keepalive, &remote.heard);
+        let body = outbound::body(frames, keepalives, delay, remote.path, &peer.fence);
         if sender.body.send(body).is_err() {
             return;
         }
@@ -284,7 +297,11 @@ async fn next_event(
         // The order to drain must not wait for a gap between frames.
         biased;
         _ = stage.wait_for(|stage| *stage != Stage::Serving), if !draining => Event::Drain,
-        next = ear.next() => next.map_or_else(Event::Gone, |frame| Event::Messages(frame.messages)),
+        next = ear.next() => match next {
+            Ok(frame) if frame.dormant => Event::Dormant,
+            Ok(frame) => Event::Messages(frame.messages),
+            Err(reason) => Event::Gone(reason),
+        },
     }
 }
 

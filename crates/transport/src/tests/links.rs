@@ -139,7 +139,7 @@ async fn a_session_that_is_given_up_leaves_no_socket_behind() {
     let heard = Heard::new();
     let address = address_of(&server, "a");
     let dialled = dial(&one, &address, TWO, Purpose::Session, heard.clone()).await.unwrap();
-    let (calls, reader) = session::start(dialled, &one.timing, &Meter::new());
+    let (calls, reader) = session::start(dialled, true, &one.timing, &Meter::new());
     // The peer reads nothing, so that nothing can be flushed to it either.
     two.switch.set(true);
     let payload = Bytes::from(vec![0; 1024 * 1024]);
@@ -200,4 +200,25 @@ async fn what_is_urgent_waits_behind_nothing_large() {
     for call in large {
         assert_eq!(call.await.unwrap().unwrap().len(), 2 * 1024 * 1024);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dormant_session_outlasts_the_limit_on_silence_and_detects_it_again_during_a_call() {
+    let two = config(2, "a");
+    let (server, _) = server(&two).await;
+    let timing = Timing { keepalive: Duration::from_millis(10), ..Timing::default() };
+    let (one, heard) = (PeerConfig { timing, ..config(1, "a") }, Heard::new());
+    let address = address_of(&server, "a");
+    let dialled = dial(&one, &address, TWO, Purpose::Session, heard.clone()).await.unwrap();
+    let (calls, mut reader) = session::start(dialled, false, &one.timing, &Meter::new());
+    let reading = tokio::spawn(async move { reader.run().await });
+    let is_silent = || heard.ago() > Some(one.timing.silence_max * 5 / 4);
+    until("both sides are silent", || heard.is_dormant() && is_silent()).await;
+    let call = || calls.call(Kind::Item, Bytes::from("item"), Instant::now() + TIMEOUT);
+    assert_eq!(call().await.unwrap(), "item");
+
+    until("it is dormant again", || heard.is_dormant()).await;
+    two.switch.set(true);
+    assert_eq!(call().await, Err(CallError::Unknown));
+    assert!(matches!(timeout(TIMEOUT / 2, reading).await, Ok(Ok(session::End::Lost(_)))));
 }

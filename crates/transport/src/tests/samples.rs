@@ -63,6 +63,7 @@ fn frames() -> Vec<Frame> {
     frames.push(Frame { incarnations, ..Frame::default() });
     let step = Some(Step::Refusal(Refusal { reason: "reason".to_owned(), same_id: Some(true) }));
     frames.push(Frame { greeting: Some(Greeting { step }), ..Frame::default() });
+    frames.push(Frame { dormant: true, ..Frame::default() });
     frames
 }
 
