@@ -95,6 +95,8 @@ pub enum Feature {
     ResizedConversions,
     /// Deferring commit notices, to which a follower of an older version would not subscribe.
     DeferredCommitNotices,
+    /// Omitting commit notices, for followers that commit the entry which a batched heartbeat names.
+    HeartbeatCommits,
     /// Vector indexes: their definitions, their entries and the request that searches them.
     VectorIndexes,
     /// Bundles in the archive, which older versions do not read.
@@ -183,6 +185,7 @@ impl Feature {
             Feature::Delivery => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
+            Feature::HeartbeatCommits => FeatureLevel(4),
             Feature::FilterPaths => FeatureLevel(4),
             Feature::SharedDifferences => FeatureLevel(4),
             Feature::ConversionChanges => FeatureLevel(4),
@@ -230,6 +233,7 @@ impl Feature {
             Feature::ConversionChanges => "cancelling a change of a table's consistency",
             Feature::ForeignSplits => "splitting a table that another region made strong",
             Feature::DeferredCommitNotices => "deferring commit notices",
+            Feature::HeartbeatCommits => "committing entries through heartbeats",
             Feature::VectorIndexes => "a vector index",
             Feature::Bundles => "bundling the uploads to the archive",
             Feature::Ion => "the ION format",

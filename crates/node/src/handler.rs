@@ -22,7 +22,7 @@ use meridian_raft::snapshot::Spool;
 use meridian_replica::control::control_machine::check_command;
 use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
-use meridian_replica::network::{HEARTBEATS, open_envelope};
+use meridian_replica::network::{HEARTBEATS, addressee, open_envelope};
 use meridian_replica::options::DataDir;
 use meridian_replica::rebuild::snapshots::send_snapshot;
 use meridian_replication::receive::receive;
@@ -66,6 +66,11 @@ impl Handler for PeerHandler {
                 Ok(Bytes::from(encode(&answer)))
             }
         }
+    }
+
+    fn task_group(&self, kind: Kind, payload: &Bytes) -> Option<rt::TaskGroup> {
+        let group = (kind == Kind::Raft).then(|| addressee(payload))?.ok()?;
+        Some(self.hosting.group(group)?.tasks().clone())
     }
 
     async fn receive(

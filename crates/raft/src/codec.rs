@@ -169,9 +169,22 @@ pub fn get_stored_membership(r: &mut Reader<'_>) -> Result<StoredMembership, Dec
     Ok(StoredMembership::new(id, get_membership(r)?))
 }
 
+/// Begins a message or a payload, with room for these entries.
+fn begin(entries: &[Entry]) -> Vec<u8> {
+    /// Enough for the numbers of a message or an entry, unless they are very large.
+    const HEAD_BYTES: usize = 24;
+    let bytes = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(Payload(bytes)) => HEAD_BYTES + bytes.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => HEAD_BYTES,
+    };
+    let mut out = Vec::with_capacity(HEAD_BYTES + entries.iter().map(bytes).sum::<usize>());
+    out.push(FORMAT);
+    out
+}
+
 /// The stored form of an entry's payload; its term and index stand in the log record.
 pub fn encode_payload(entry: &Entry) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = begin(std::slice::from_ref(entry));
     put_payload(&mut out, entry);
     out
 }
@@ -228,7 +241,7 @@ pub fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
 
 /// The stored form of a log id.
 pub fn encode_log_id(id: &LogId) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = begin(&[]);
     put_log_id(&mut out, id);
     out
 }
@@ -242,7 +255,10 @@ pub fn decode_log_id(bytes: &[u8]) -> Result<LogId, DecodeError> {
 
 /// The sent form of a message.
 pub fn encode_request(request: &Request) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = match request {
+        Request::Append(append) | Request::Pipelined(append) => begin(&append.entries),
+        _ => begin(&[]),
+    };
     match request {
         Request::ReadIndex => out.push(5),
         Request::Append(a) | Request::Pipelined(a) => {

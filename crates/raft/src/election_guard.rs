@@ -65,13 +65,18 @@ impl ElectionGuard {
         matches!(&entry.payload, EntryPayload::Membership(members) if self.is_alone_in(members))
     }
 
+    /// Whether a leader's message needs no [`ElectionGuard::deliver`].
+    pub(crate) fn ignores(&self, is_alone: bool) -> bool {
+        !is_alone && self.allows_elections()
+    }
+
     /// Delivers a leader's message to openraft. `is_alone` says that it makes this replica the only voter.
     pub(crate) async fn deliver<T: Send + 'static>(
         self: &Arc<Self>,
         is_alone: bool,
         delivery: impl Future<Output = Result<T, String>> + Send + 'static,
     ) -> Result<T, String> {
-        if !is_alone && self.allows_elections() {
+        if self.ignores(is_alone) {
             return delivery.await;
         }
         self.update(|state| {

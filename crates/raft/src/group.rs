@@ -13,6 +13,7 @@ pub(crate) mod follower_reads;
 mod group_watch;
 mod incoming;
 mod lease;
+mod open;
 mod regions;
 mod resignation;
 mod status;
@@ -20,27 +21,26 @@ mod stuck_transfer;
 pub(crate) mod voter_change;
 
 pub use group_watch::GroupWatch;
+pub use open::{GroupOptions, OpenError};
 pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::Participant;
-use crate::leadership;
-use crate::log::NodeLog;
-use crate::machine::{Machine, StateMachine};
-use crate::network::{CommitNotices, Links, Network};
-use crate::purge::{self, Holds};
+use crate::machine::Machine;
+use crate::network::{CommitNotices, Network};
+use crate::purge::Holds;
 use crate::read_lease::ReadLease;
 use crate::ticks::Ticks;
-use crate::timing::Timing;
-use crate::types::{CommittedLeader, Config, LogId, Payload};
+use crate::types::{CommittedLeader, Config, LogId, Metrics, Payload, ServerMetrics};
 use crate::wide_area::WideArea;
 use bytes::Bytes;
 use follower_reads::Subscription;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
 };
@@ -59,40 +59,6 @@ type Done = openraft::alias::OneshotReceiverOf<Config, ClientWriteResult<Config>
 
 /// How long [`Group::release`] waits for the engine.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// What a replica is opened with.
-pub struct GroupOptions {
-    pub node: NodeId,
-    pub group: GroupId,
-    pub log: NodeLog,
-    /// Carries messages to the other members.
-    pub network: Arc<dyn Network>,
-    /// What the group replicates.
-    pub machine: Box<dyn StateMachine>,
-    /// How fast it notices a dead leader.
-    pub timing: Timing,
-}
-
-/// Why a replica did not open.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// Its stored log or position cannot be read.
-    #[error("the stored state of the group cannot be read: {0}")]
-    Unreadable(#[from] std::io::Error),
-    /// The engine is older than the log reaches back: a peer's snapshot is needed.
-    #[error(
-        "the engine has applied entries up to {applied:?}, but the log begins after {purged:?}"
-    )]
-    Behind {
-        /// What the engine has applied.
-        applied: Option<u64>,
-        /// What the log no longer holds.
-        purged: Option<u64>,
-    },
-    /// openraft refused to start.
-    #[error("cannot start the group: {0}")]
-    Raft(String),
-}
 
 /// Why a proposal has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -175,6 +141,9 @@ pub struct Replica {
     id: GroupId,
     node: NodeId,
     raft: Raft,
+    metrics: Metrics,
+    server_metrics: ServerMetrics,
+    tasks: rt::TaskGroup,
     log: GroupLog,
     /// What [`Machine::durable`] tells.
     durable: watch::Receiver<Option<LogIndex>>,
@@ -198,90 +167,13 @@ pub struct Replica {
 }
 
 impl Group {
-    /// Opens a replica and starts it.
-    ///
-    /// # Errors
-    ///
-    /// [`OpenError::Behind`] when the engine must first be rebuilt from a peer ([`crate::rebuild`]).
-    #[boxed]
-    pub async fn open(options: GroupOptions) -> Result<Group, OpenError> {
-        let GroupOptions { node, group, log, network, machine, timing } = options;
-        let found = log.recovered(group.to_u64());
-        let node_log = log.clone();
-        let log = GroupLog::open(group, log, found)?;
-        let machine = Machine::new(group, machine);
-        let durable = machine.durable();
-        let (position, _) = machine.position()?;
-        let (applied, purged) = (position.map(|id| id.index), log.purged().map(|id| id.index));
-        if applied < purged {
-            return Err(OpenError::Behind { applied, purged });
-        }
-        let read_lease = Arc::new(node_log.promises.open(group, node, log.vote()));
-        log.fit(position).await;
-        log.adopt(position, node).await?;
-        let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
-        let holds = Arc::new(Holds::default());
-        let (commit_notices, local_acks) = Default::default();
-        let floor = Arc::<Floor>::default();
-        let links = Links {
-            group,
-            floor: Arc::clone(&floor),
-            timing,
-            network: Arc::clone(&network),
-            holds: Arc::clone(&holds),
-            commit_notices: Arc::clone(&commit_notices),
-            local_acks: Arc::clone(&local_acks),
-            read_lease: Arc::clone(&read_lease),
-            campaign_delay: Arc::default(),
-        };
-        let raft = Raft::new(node.0, Arc::new(config), links, log.clone(), machine.clone())
-            .await
-            .map_err(|e| OpenError::Raft(e.to_string()))?;
-        node_log.opened(group.to_u64());
-        rt::spawn(purge::follow(raft.clone(), durable.clone(), Arc::clone(&holds)));
-        let ticks = Arc::new(Ticks::new(raft.clone(), node));
-        let leadership = leadership::follow(&raft, Arc::clone(&ticks));
-        let wide_area = timing.round_trip_ms.map(|_| {
-            let (raft, network) = (raft.clone(), Arc::clone(&network));
-            Arc::new(WideArea { group, node, raft, network, timing })
-        });
-        let timer = wide_area.is_none().then(|| Arc::clone(&ticks));
-        let election_guard = ElectionGuard::open(raft.clone(), node, timer).await;
-        if let Some(wide_area) = &wide_area {
-            rt::spawn(Arc::clone(wide_area).campaign(Arc::clone(&election_guard)));
-        }
-        let (timer, guard) = (Arc::clone(&ticks), Arc::clone(&election_guard));
-        let shared = (local_acks, Arc::clone(&read_lease));
-        let participant =
-            Participant::new((group, node), raft.clone(), timer, guard, timing, shared);
-        let opened = Group(Arc::new(Replica {
-            id: group,
-            node,
-            raft,
-            log,
-            durable,
-            holds,
-            floor,
-            machine,
-            ticks,
-            leadership,
-            read_lease,
-            election_guard,
-            participant,
-            resignation: Resignation::default(),
-            has_proposed_voters: AtomicBool::new(false),
-            commit_notices,
-            subscription: Subscription::default(),
-            network,
-            transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
-            wide_area,
-        }));
-        opened.end_lease_after_sleep().await;
-        Ok(opened)
-    }
-
     pub fn id(&self) -> GroupId {
         self.id
+    }
+
+    /// The tasks of the replica. Work that mostly waits for the replica is cheapest among them.
+    pub fn tasks(&self) -> &rt::TaskGroup {
+        &self.tasks
     }
 
     pub(crate) fn participant(&self) -> &Arc<Participant> {
@@ -318,16 +210,14 @@ impl Group {
     /// Reads the channel that [`Group::watch`] follows. openraft updates its other channel later, so a
     /// woken watcher would see the old state there and would not be woken again.
     fn elected_term(&self) -> Option<u64> {
-        let metrics = self.raft.server_metrics();
-        let vote = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).vote;
+        let vote = self.server_metrics.borrow_watched().vote;
         let leads = vote.committed && vote.leader_id.voted_for == self.node.0;
         leads.then_some(vote.leader_id.term)
     }
 
     /// Whether this replica is the only voter, and nobody else can become one without it.
     pub fn is_only_voter(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
+        let metrics = self.metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
         let is_alone = configs.iter().all(|voters| voters.iter().eq([&self.node.0]));
         is_alone && !configs.is_empty() && !self.has_proposed_voters()
@@ -340,23 +230,19 @@ impl Group {
 
     /// The last applied log index.
     pub fn applied(&self) -> Option<LogIndex> {
-        let metrics = self.raft.metrics();
-        let applied = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).last_applied;
+        let applied = self.metrics.borrow_watched().last_applied;
         applied.map(|id| LogIndex(id.index))
     }
 
     /// Why the replica has stopped, if it has.
     pub fn stopped(&self) -> Option<String> {
-        let metrics = self.raft.metrics();
-        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
+        let metrics = self.metrics.borrow_watched();
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
     /// The leader, where one is known.
     pub fn leader(&self) -> Option<NodeId> {
-        let metrics = self.raft.server_metrics();
-        let leader =
-            openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).current_leader;
+        let leader = self.server_metrics.borrow_watched().current_leader;
         leader.map(NodeId).filter(|leader| *leader != self.node || !self.has_resigned())
     }
 

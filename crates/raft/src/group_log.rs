@@ -150,6 +150,10 @@ impl GroupLog {
         self.index().last()
     }
 
+    pub(crate) fn contains(&self, id: LogId) -> bool {
+        self.index().slot(id.index).is_some_and(|slot| slot.term == id.committed_leader_id().term)
+    }
+
     /// Drops entries that contradict what the state machine has applied up to `applied`, as they may
     /// after it was rebuilt from a peer: they were never committed. All others stay.
     pub async fn fit(&self, applied: Option<LogId>) {

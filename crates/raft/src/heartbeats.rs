@@ -1,36 +1,40 @@
 //! Batched heartbeats: one message per pair of nodes replaces the heartbeats of all their groups.
 //!
 //! openraft runs a timer in every replica and sends a heartbeat to every member. Instead, a node lists the groups
-//! that it leads once per heartbeat interval, and each peer reports in which of them it follows and is up to date.
-//! Neither step enters openraft, whose timers stay off meanwhile ([`participant`]).
+//! that it leads once per heartbeat interval, each with a committed entry. Each peer reports in which of them it follows
+//! and has that entry. openraft's timers stay off meanwhile, and only a new commit enters it ([`participant`]).
 //!
 //! # Invariants
 //!
 //! - Every message stands alone. A lost message has the effect of a lost heartbeat.
-//! - A group falls back to its own heartbeats while it hangs, or a member lags or does not support batches.
+//! - Slowness alone causes no messages. A node that is short of processor time would otherwise create more work.
+//! - A member that declines receives heartbeats of the group itself. Unless the group needs that member for a quorum,
+//!   only [`FALLBACKS_MAX`] groups send them in each round.
 //! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
 //!
 //! Tested by `heartbeats/tests.rs` and every seed of the cluster simulation.
 
+mod leading;
 mod message;
 mod participant;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use participant::Participant;
+pub(crate) use participant::{Participant, ReplicaParts};
 
 use crate::Group;
-use crate::network::NetworkFuture;
+use crate::network::{NetworkFuture, RoundTrip};
 use crate::timing::Timing;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use leading::{Listing, Reply};
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use message::Beat;
-use participant::{Listing, Reply};
+use participant::Round;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -38,6 +42,12 @@ use tokio::sync::oneshot;
 
 /// Groups per message, which keeps it small enough for the connection of votes and heartbeats.
 const BEATS_MAX: usize = 512;
+/// Groups per round that send their own heartbeat although they have a quorum.
+const FALLBACKS_MAX: usize = 16;
+const COMMIT_DELAY_ROUND_TRIPS: u32 = 8;
+const COMMIT_DELAY_MAX: Duration = Duration::from_secs(2);
+/// A response that is too late for a read lease still shows that its sender follows.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests to confirm leadership are collected.
 const BATCHING_DELAY: Duration = Duration::from_millis(5);
 
@@ -58,6 +68,7 @@ pub struct Heartbeats {
     network: Arc<dyn HeartbeatNetwork>,
     timing: Timing,
     uses_leases: UsesLeases,
+    round_trip: Arc<RoundTrip>,
     state: Mutex<State>,
 }
 
@@ -92,9 +103,9 @@ impl Listed {
         &mut self,
         from: NodeId,
         (sent_at, lease_from): (rt::Instant, Option<Duration>),
-        reply: Reply,
+        (reply, received_at): (Reply, rt::Instant),
     ) {
-        self.participant.record(&self.listing, from, sent_at, reply);
+        self.participant.record(&self.listing, from, sent_at..received_at, reply);
         if reply == Reply::Confirmed && self.listing.is_voter(from) {
             self.missing = self.missing.saturating_sub(1);
         }
@@ -114,7 +125,8 @@ impl Heartbeats {
         timing: Timing,
         uses_leases: UsesLeases,
     ) -> Arc<Heartbeats> {
-        Arc::new(Heartbeats { network, timing, uses_leases, state: Mutex::default() })
+        let (round_trip, state) = Default::default();
+        Arc::new(Heartbeats { network, timing, uses_leases, round_trip, state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -139,27 +151,39 @@ impl Heartbeats {
     /// The bytes are not a batch.
     pub fn handle(&self, from: NodeId, batch: &[u8]) -> Result<Bytes, DecodeError> {
         let (beats, now) = (message::decode_beats(batch)?, rt::now());
-        let confirms = |beat: &Beat| {
-            let participant = self.state().participants.get(&beat.group).and_then(Weak::upgrade);
+        let participants: Vec<Option<Arc<Participant>>> = {
+            let state = self.state();
+            beats.iter().map(|beat| state.participants.get(&beat.group)?.upgrade()).collect()
+        };
+        let confirms = |(beat, participant): (&Beat, Option<Arc<Participant>>)| {
             participant.is_some_and(|participant| participant.follow(from, beat, now))
         };
-        Ok(message::encode_confirmations(beats.iter().map(confirms)))
+        Ok(message::encode_confirmations(beats.iter().zip(participants).map(confirms)))
     }
 
     /// Sends a round every heartbeat interval, as long as there are replicas.
     async fn run(self: Arc<Self>) {
         let interval = self.timing.heartbeat();
+        let mut next = rt::next_tick(interval, Duration::ZERO);
         loop {
-            rt::sleep(interval).await;
+            rt::sleep_until(next).await;
             let Some(participants) = self.running_participants() else { return };
-            let next = rt::now() + interval;
-            participants.iter().for_each(|participant| participant.schedule_election(next));
-            let list = |one: Arc<Participant>| Some(Listed::new(one.check()?, one, None));
+            next = rt::next_tick(interval, Duration::ZERO);
+            let round = Round { now: rt::now(), next, commit_delay: self.commit_delay() };
+            let list = |one: Arc<Participant>| Some(Listed::new(one.check(round)?, one, None));
             let listed: Vec<Listed> = participants.into_iter().filter_map(list).collect();
+            fall_back(&listed);
             if !listed.is_empty() {
                 rt::spawn(Arc::clone(&self).send_round(listed));
             }
         }
+    }
+
+    /// A commit is named at least one round late, because the next entries usually carry it for free. The more the node
+    /// is overloaded, the longer it waits for them.
+    fn commit_delay(&self) -> Duration {
+        (COMMIT_DELAY_ROUND_TRIPS * self.round_trip.get())
+            .clamp(self.timing.heartbeat() / 2, COMMIT_DELAY_MAX)
     }
 
     fn running_participants(&self) -> Option<Vec<Arc<Participant>>> {
@@ -214,22 +238,38 @@ impl Heartbeats {
             }
         }
         while let Some((from, some, replies)) = calls.next().await {
+            let now = rt::now();
             for (at, reply) in some.iter().zip(replies) {
-                listed[*at].record(from, (sent_at, lease_from), reply);
+                listed[*at].record(from, (sent_at, lease_from), (reply, now));
             }
         }
     }
 
     async fn call(&self, to: NodeId, batch: Bytes, beats: usize) -> Vec<Reply> {
-        let timeout = self.timing.lease();
-        let Ok(Ok(response)) = rt::timeout(timeout, self.network.send(to, batch, timeout)).await
-        else {
+        let (began, call) = (rt::now(), self.network.send(to, batch, RESPONSE_TIMEOUT));
+        let Ok(Ok(response)) = rt::timeout(RESPONSE_TIMEOUT, call).await else {
             return vec![Reply::Unreachable; beats];
         };
+        // After a pause of this process, the response is read before the timeout is noticed.
+        let took = began.elapsed();
+        if took > RESPONSE_TIMEOUT {
+            return vec![Reply::Unreachable; beats];
+        }
+        self.round_trip.record(took);
         let reply = |is_confirmed| if is_confirmed { Reply::Confirmed } else { Reply::Declined };
         match response.map(|response| message::decode_confirmations(&response, beats)) {
             Some(Ok(confirmations)) => confirmations.into_iter().map(reply).collect(),
-            Some(Err(_)) | None => vec![Reply::Declined; beats],
+            Some(Err(_)) | None => vec![Reply::Unsupported; beats],
         }
+    }
+}
+
+/// Sends the own heartbeats of the groups whose declining members have waited longest.
+fn fall_back(listed: &[Listed]) {
+    let waiting = listed.iter().filter_map(|one| Some((one.listing.declined_since?, one)));
+    let mut waiting: Vec<(rt::Instant, &Listed)> = waiting.collect();
+    waiting.sort_by_key(|(since, _)| *since);
+    for (_, one) in waiting.iter().take(rt::batch_size(FALLBACKS_MAX)) {
+        one.participant.send_own_heartbeat();
     }
 }

@@ -16,10 +16,11 @@ use tokio::sync::watch;
 /// Adjusts the timer and then notifies the channel, which closes when the replica stops.
 pub(crate) fn follow(
     raft: &openraft::Raft<Config, Machine>,
+    tasks: &rt::TaskGroup,
     ticks: Arc<Ticks>,
 ) -> watch::Receiver<()> {
     let (mut metrics, (changes, receiver)) = (raft.server_metrics(), watch::channel(()));
-    rt::spawn(async move {
+    tasks.spawn(Box::pin(async move {
         let mut known = None;
         loop {
             let current = {
@@ -36,6 +37,6 @@ pub(crate) fn follow(
                 return;
             }
         }
-    });
+    }));
     receiver
 }

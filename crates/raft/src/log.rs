@@ -4,20 +4,22 @@
 //! # Invariants
 //!
 //! - A completion of a durable job runs only after an `fdatasync` that covers its records.
-//! - Jobs are written in the order in which they were queued.
+//! - The jobs of a group are written, and completed, in the order in which they were queued. A job without records
+//!   follows all earlier ones.
 //! - After a failed sync nothing is written any more, every pending completion fails, and the
 //!   process is stopped, because the kernel may have dropped the dirty pages.
 //!
 //! Tested by the group tests and by every simulation seed.
 
+mod backlog;
 mod batching;
 mod sync_timer;
+mod writer;
 
 pub use sync_timer::{SyncTimer, SyncTimes};
 
 use crate::entry_cache::CacheBudget;
 use crate::read_lease::Promises;
-use batching::Batching;
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use meridian_storage::{
@@ -25,13 +27,12 @@ use meridian_storage::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
+use writer::Writer;
 
 /// Jobs that may wait for the writer; a full queue holds its groups back.
 pub(crate) const QUEUE_JOBS_MAX: usize = 8192;
-/// Jobs written before one sync.
-const DRAIN_JOBS_MAX: usize = 4096;
 /// The group that a probe forgets. It is below the id of every partition, so the record has no effect.
 const PROBE_GROUP: u64 = 3;
 
@@ -106,22 +107,7 @@ impl NodeLog {
         let reader = log.reader();
         let held = Arc::new(Mutex::new(Held::of(&log)));
         let timer = Arc::new(SyncTimer::default());
-        let writer = Writer {
-            log,
-            options,
-            jobs: Vec::new(),
-            batching: Batching::new(),
-            held: Arc::clone(&held),
-            timer: Arc::clone(&timer),
-        };
-        if writer.options.simulated_sync.is_some() {
-            rt::spawn(writer.run_task(jobs));
-        } else {
-            std::thread::Builder::new()
-                .name("raft-log".into())
-                .spawn(move || writer.run_thread(jobs))
-                .expect("a thread for the log starts at process start");
-        }
+        Writer::start(log, options, jobs, Arc::clone(&held), Arc::clone(&timer));
         let known = recovered.keys().copied().collect();
         let groups = Arc::new(Mutex::new(Groups { found: recovered, known }));
         let (cache_budget, promises) = (CacheBudget::default(), Promises::new());
@@ -211,7 +197,7 @@ impl NodeLog {
         self.reader.read(at)
     }
 
-    /// Queues records; `done` runs on the writer when they are written, and synced if `durable`.
+    /// Queues records of one group; `done` runs when they are written, and synced if `durable`.
     pub async fn write(&self, records: Vec<LogRecord>, durable: bool, done: Completion) {
         rt::preempt().await;
         if let Err(refused) = self.queue.send(Job { records, count: 0, durable, done }).await {
@@ -227,115 +213,5 @@ impl NodeLog {
         });
         self.write(records, true, done).await;
         told.await.unwrap_or_else(|_| Err("the log writer has stopped".into()))
-    }
-}
-
-struct Writer {
-    log: SegmentedLog,
-    options: LogOptions,
-    jobs: Vec<Job>,
-    batching: Batching,
-    held: Arc<Mutex<Held>>,
-    timer: Arc<SyncTimer>,
-}
-
-impl Writer {
-    fn run_thread(mut self, mut queue: mpsc::Receiver<Job>) {
-        let sync_seconds = metrics::histogram!("meridian_log_sync_seconds");
-        while let Some(first) = queue.blocking_recv() {
-            self.batching.wait_for_ready_tasks();
-            self.drain(first, &mut queue);
-            let started = Instant::now();
-            let written = self.append();
-            let result = written.and_then(|written| self.make_durable(written));
-            sync_seconds.record(started.elapsed());
-            if !self.complete(result) {
-                return;
-            }
-        }
-    }
-
-    async fn run_task(mut self, mut queue: mpsc::Receiver<Job>) {
-        while let Some(first) = queue.recv().await {
-            self.drain(first, &mut queue);
-            let written = self.append();
-            if let Some(duration) = &self.options.simulated_sync {
-                rt::sleep(duration()).await;
-            }
-            let result = written.and_then(|written| self.make_durable(written));
-            if !self.complete(result) {
-                return;
-            }
-        }
-    }
-
-    fn drain(&mut self, first: Job, queue: &mut mpsc::Receiver<Job>) {
-        self.jobs.push(first);
-        while self.jobs.len() < DRAIN_JOBS_MAX {
-            match queue.try_recv() {
-                Ok(job) => self.jobs.push(job),
-                Err(_) => return,
-            }
-        }
-    }
-
-    fn append(&mut self) -> Result<Written, StorageError> {
-        self.timer.begin();
-        let mut records = Vec::new();
-        for job in &mut self.jobs {
-            job.count = job.records.len();
-            records.append(&mut job.records);
-        }
-        let is_of_trim =
-            |r: &LogRecord| matches!(r, LogRecord::Purge { .. } | LogRecord::Forget { .. });
-        self.batching.note(records.iter().filter_map(|record| match record {
-            LogRecord::Entry { group, .. } => Some(*group),
-            _ => None,
-        }));
-        let trims = records.is_empty() || records.iter().any(is_of_trim);
-        Ok(Written { locations: self.log.append(&records)?, trims })
-    }
-
-    fn make_durable(&mut self, written: Written) -> Result<Vec<Location>, StorageError> {
-        if self.jobs.iter().any(|job| job.durable) {
-            self.log.sync()?;
-        }
-        if written.trims {
-            self.log.trim()?;
-        }
-        *self.held.lock().expect("no holder panics") = Held::of(&self.log);
-        Ok(written.locations)
-    }
-
-    /// Answers the drained jobs; false when the writer must stop.
-    fn complete(&mut self, result: Result<Vec<Location>, StorageError>) -> bool {
-        let jobs = std::mem::take(&mut self.jobs);
-        self.timer.end(jobs.iter().any(|job| job.durable && job.count > 0));
-        match result {
-            Ok(locations) => {
-                finish(jobs, &locations);
-                true
-            }
-            Err(error) => {
-                jobs.into_iter().for_each(|job| (job.done)(Err(&error)));
-                (self.options.fatal)(format!("the Raft log cannot be written: {error}"));
-                false
-            }
-        }
-    }
-}
-
-/// What an append left to do.
-struct Written {
-    locations: Vec<Location>,
-    trims: bool,
-}
-
-fn finish(jobs: Vec<Job>, locations: &[Location]) {
-    let mut rest = locations;
-    for job in jobs {
-        let (own, others) = rest.split_at(job.count.min(rest.len()));
-        rest = others;
-        (job.done)(Ok(own));
     }
 }

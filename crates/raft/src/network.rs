@@ -13,12 +13,15 @@ mod campaign_delay;
 mod commit_notice;
 mod local_acks;
 mod pipelined;
+mod round_trip;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use campaign_delay::CampaignDelay;
 pub(crate) use commit_notice::CommitNotices;
+pub use commit_notice::Deferral;
 pub(crate) use local_acks::LocalAcks;
+pub(crate) use round_trip::RoundTrip;
 
 use crate::Timing;
 use crate::codec::{
@@ -49,7 +52,7 @@ use openraft::{AnyError, OptionalSend};
 use pipelined::Pipeline;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How long the entries after a snapshot are kept when it is installed: by then they are on their way.
@@ -57,6 +60,9 @@ const HOLD_AFTER: Duration = Duration::from_secs(30);
 /// openraft allows a heartbeat one interval, but accepts a later response. Without one, a leader whose round trips
 /// exceed the interval could confirm no read and would lose its lease. Round trips this long impair the region anyway.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(Timing::REGIONAL.election_ms_min);
+
+/// The timeout of entries grows by this many of the node's round trips.
+const ROUND_TRIPS_ALLOWED: u32 = 4;
 
 /// A future of this seam.
 pub type NetworkFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, SendError>> + Send + 'a>>;
@@ -98,6 +104,9 @@ pub trait Network: Send + Sync + 'static {
     }
 }
 
+/// Set once the replica takes part in batched heartbeats.
+pub(crate) type NodeRoundTrip = Arc<OnceLock<Arc<RoundTrip>>>;
+
 /// Makes a group's connections.
 pub(crate) struct Links {
     pub(crate) group: GroupId,
@@ -108,6 +117,7 @@ pub(crate) struct Links {
     pub(crate) local_acks: Arc<LocalAcks>,
     pub(crate) read_lease: Arc<ReadLease>,
     pub(crate) campaign_delay: Arc<CampaignDelay>,
+    pub(crate) round_trip: NodeRoundTrip,
     pub(crate) timing: Timing,
 }
 
@@ -122,6 +132,7 @@ pub(crate) struct Link {
     local_acks: Arc<LocalAcks>,
     read_lease: Arc<ReadLease>,
     campaign_delay: Arc<CampaignDelay>,
+    round_trip: NodeRoundTrip,
     is_for_heartbeats: bool,
     adaptive_timeout: AdaptiveTimeout,
     /// Replaces sequential appends in a group that spans regions.
@@ -152,6 +163,7 @@ impl Links {
             local_acks: Arc::clone(&self.local_acks),
             read_lease: Arc::clone(&self.read_lease),
             campaign_delay: Arc::clone(&self.campaign_delay),
+            round_trip: Arc::clone(&self.round_trip),
             is_for_heartbeats,
             adaptive_timeout: AdaptiveTimeout::default(),
             pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, to, is_for_heartbeats)),
@@ -258,9 +270,10 @@ impl RaftNetworkV2<Config> for Link {
         let range = SentRange::of(&rpc);
         if rpc.entries.is_empty()
             && self.is_for_heartbeats
-            && self.local_acks.take(self.to, rpc.vote)
+            && let Some(has_confirmed) = self.local_acks.take(self.to, rpc.vote)
         {
-            return Ok(Ok(range.last));
+            let silent = || rpc_error(SendError::NoAnswer("it has confirmed no batch".into()));
+            return if has_confirmed { Ok(Ok(range.last)) } else { Err(silent()) };
         }
         self.read_lease.report_commit(rpc.leader_commit);
         let answer = if rpc.entries.is_empty() {
@@ -268,7 +281,8 @@ impl RaftNetworkV2<Config> for Link {
         } else {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
             let (bytes, began) = (message.len(), rt::now());
-            let timeout = self.adaptive_timeout.timeout(bytes);
+            let round_trip = self.round_trip.get().map_or(Duration::ZERO, |it| it.get());
+            let timeout = self.adaptive_timeout.timeout(bytes) + ROUND_TRIPS_ALLOWED * round_trip;
             let answer = self.send(message, timeout).await;
             self.adaptive_timeout.learn(bytes, began.elapsed(), answer.is_ok());
             answer

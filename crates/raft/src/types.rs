@@ -58,6 +58,12 @@ pub type CommittedLeader = openraft::alias::CommittedLeaderIdOf<Config>;
 /// What identifies a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<Config>;
 
+/// The state that openraft publishes after each step.
+pub(crate) type Metrics = openraft::alias::WatchReceiverOf<Config, openraft::RaftMetrics<Config>>;
+/// The vote, the role and the membership, which are published first.
+pub(crate) type ServerMetrics =
+    openraft::alias::WatchReceiverOf<Config, openraft::metrics::RaftServerMetrics<Config>>;
+
 /// Makes a log id.
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeader::new(term), index)

@@ -78,10 +78,14 @@ fn envelope(group: GroupId, message: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
+/// The group that an envelope is for.
+pub fn addressee(bytes: &[u8]) -> Result<GroupId, String> {
+    Reader::new(bytes).u64().map(GroupId::from_u64).map_err(|e| e.to_string())
+}
+
 /// Splits an envelope into the group and its message.
 pub fn open_envelope(bytes: &Bytes) -> Result<(GroupId, Bytes), String> {
-    let group = Reader::new(bytes).u64().map_err(|e| e.to_string())?;
-    Ok((GroupId::from_u64(group), bytes.slice(8..)))
+    Ok((addressee(bytes)?, bytes.slice(8..)))
 }
 
 fn send_error(error: CallError) -> SendError {

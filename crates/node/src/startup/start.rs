@@ -69,7 +69,7 @@ use tokio::sync::watch;
 /// How long handing over leaderships may take when a node stops.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks for detected damage.
-const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long requests of other nodes may take to end when a node stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
@@ -278,7 +278,7 @@ impl Node {
             meridian_transport::serve(listener, handler, config).map_err(StartError::Listen)?;
         *self.server.lock().expect("no holder panics") = Some(server);
         let loss = self.identity_file.loss();
-        if self.options.alone && self.identity_file.founding().is_none() {
+        if self.options.alone && self.identity_file.cluster().is_none() {
             let nodes = std::iter::once((self.id().0, self.founder())).collect();
             let founded = record::plan(nodes, rt::random(), self.options.clock.now_ms());
             self.membership
@@ -317,15 +317,14 @@ impl Node {
                     "the engine is damaged, and will be rebuilt at the next start: {why}"
                 );
             }
-            let groups = self.hosting.groups();
-            let stopped = groups.iter().find_map(|group| Some((group.id(), group.stopped()?)));
-            if let Some((group, why)) = stopped
+            let stopped = self.hosting.map_groups(|group| Some((group.id(), group.stopped()?)));
+            if let Some((group, why)) = stopped.into_iter().next()
                 && !*self.stop.borrow()
                 && self.hosting.group(group).is_some()
             {
                 return format!("the replica of {} has stopped: {why}", self.describe_group(group));
             }
-            rt::sleep(DAMAGE_POLL_INTERVAL).await;
+            rt::tick(DAMAGE_POLL_INTERVAL).await;
         }
     }
 

@@ -11,7 +11,7 @@
 
 use super::Group;
 use crate::codec::{Request, Response, encode_request};
-use crate::network::call;
+use crate::network::{Deferral, call};
 use bytes::Bytes;
 use meridian_base::boxed;
 use meridian_runtime as rt;
@@ -35,9 +35,9 @@ pub(super) struct Subscription {
 }
 
 impl Group {
-    /// Allows this leader to defer the commit notices of its next proposals. Every member must support subscriptions.
-    pub fn defer_commit_notices(&self, is_allowed: bool) {
-        self.commit_notices.allow_deferring(is_allowed && !self.spans_regions());
+    /// Allows this leader to defer the commit notices of its next proposals.
+    pub fn defer_commit_notices(&self, deferral: Deferral) {
+        self.commit_notices.defer(if self.spans_regions() { Deferral::None } else { deferral });
     }
 
     /// Sends the deferred notices, for a step that waits until the followers have applied everything.
@@ -48,8 +48,7 @@ impl Group {
     /// Must precede a read that needs no leader.
     pub async fn refresh_for_read(&self) {
         let has_unapplied = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics.borrow_watched();
             metrics.state.is_follower()
                 && metrics.last_log_index > metrics.last_applied.map(|id| id.index)
         };

@@ -10,7 +10,10 @@ use crate::types::Config;
 use bytes::Bytes;
 use meridian_base::boxed;
 use meridian_base::codec::DecodeError;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use std::time::Duration;
 
 /// How long pipelined entries wait for those that they have overtaken.
@@ -19,8 +22,7 @@ const OVERTAKEN_TIMEOUT: Duration = Duration::from_millis(250);
 impl Group {
     /// The term and the log index of the last applied entry.
     pub fn last_applied(&self) -> Option<(u64, u64)> {
-        let metrics = self.raft.metrics();
-        let id = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).last_applied?;
+        let id = self.metrics.borrow_watched().last_applied?;
         Some((id.committed_leader_id().term, id.index))
     }
 
@@ -53,14 +55,27 @@ impl Group {
         Ok(Bytes::from(encode_response(&response)))
     }
 
-    #[boxed]
     async fn append(&self, rpc: AppendEntriesRequest<Config>) -> Result<Response, String> {
         self.floor.check_leader(&rpc.vote)?;
         self.participant.heard(&rpc.vote);
         let is_alone = rpc.entries.iter().any(|entry| self.election_guard.is_alone_after(entry));
-        let group = self.clone();
-        let append = async move { group.raft.append_entries(rpc).await.map_err(|e| e.to_string()) };
-        Ok(Response::Append(self.election_guard.deliver(is_alone, Box::pin(append)).await?.into()))
+        let result = if self.election_guard.ignores(is_alone) {
+            self.raft.append_entries(rpc).await.map_err(|e| e.to_string())
+        } else {
+            self.append_guarded(rpc, is_alone).await
+        };
+        Ok(Response::Append(result?.into()))
+    }
+
+    #[boxed]
+    async fn append_guarded(
+        &self,
+        rpc: AppendEntriesRequest<Config>,
+        is_alone: bool,
+    ) -> Result<AppendResult<Config>, String> {
+        let raft = self.raft.clone();
+        let append = async move { raft.append_entries(rpc).await.map_err(|e| e.to_string()) };
+        self.election_guard.deliver(is_alone, append).await
     }
 
     #[boxed]
@@ -109,8 +124,7 @@ impl Group {
     pub async fn snapshot(&self) -> Result<(Bytes, Chunks), String> {
         let snapshot = self.raft.get_snapshot().await.map_err(|e| e.to_string())?;
         let snapshot = snapshot.ok_or("nothing is applied yet")?;
-        let vote =
-            openraft::async_runtime::WatchReceiver::borrow_watched(&self.raft.metrics()).vote;
+        let vote = self.metrics.borrow_watched().vote;
         let head = Bytes::from(encode_snapshot_head(&vote, &snapshot.meta));
         Ok((head, snapshot.snapshot.take()))
     }

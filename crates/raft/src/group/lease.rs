@@ -17,12 +17,11 @@ impl Group {
     /// Whether a strong read may begin without [`Group::read_barrier`]. Its result is valid only if
     /// [`Group::holds_read_lease`] is true afterwards.
     pub fn read_lease_covers_read(&self) -> bool {
-        !self.ticks.is_suspended()
-            && self.read_lease.covers_read(&self.raft.metrics().borrow_watched())
+        !self.ticks.is_suspended() && self.read_lease.covers_read(&self.metrics.borrow_watched())
     }
 
     pub fn holds_read_lease(&self) -> bool {
-        self.read_lease.is_held(&self.raft.metrics().borrow_watched())
+        self.read_lease.is_held(&self.metrics.borrow_watched())
     }
 
     /// A partition that opens with a purged log has slept, and has no leader. If its leader did stay awake, batched
@@ -57,7 +56,7 @@ impl Group {
     }
 
     pub(super) fn vote(&self) -> Vote {
-        self.raft.server_metrics().borrow_watched().vote
+        self.server_metrics.borrow_watched().vote
     }
 
     /// Only a transfer ends a lease in openraft. One from the leader to itself has no other effect.

@@ -3,6 +3,7 @@
 use super::Group;
 use crate::types::StoredMembership;
 use meridian_base::{LogIndex, NodeId};
+use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a replica knows of its group.
@@ -40,15 +41,13 @@ impl Group {
 
     /// Whether a node is a voter or a learner.
     pub fn has_member(&self, node: NodeId) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
+        let metrics = self.server_metrics.borrow_watched();
         metrics.membership_config.get_node(&node.0).is_some()
     }
 
     /// What this replica knows now.
     pub fn status(&self) -> GroupStatus {
-        let metrics =
-            openraft::async_runtime::WatchReceiver::borrow_watched(&self.raft.metrics()).clone();
+        let metrics = self.metrics.borrow_watched().clone();
         let membership: &StoredMembership = &metrics.membership_config;
         let matched = metrics.replication.unwrap_or_default();
         GroupStatus {

@@ -3,9 +3,12 @@
 use super::*;
 use crate::codec::Request;
 use crate::log::LogOptions as WriterOptions;
+use crate::log::NodeLog;
+use crate::machine::StateMachine;
 use crate::machine::{Applied as Position, Committed, Content, MachineError};
 use crate::network::{NetworkFuture, SendError};
 use crate::snapshot::Chunks;
+use crate::timing::Timing;
 use crate::types::{Entry, Membership, Vote, log_id};
 use meridian_storage::{RealDisk, SegmentedLog};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use meridian_base::GroupId;
 use meridian_base::codec::{DecodeError, Reader, put_var};
 
-/// States that the sender leads a group in a term, and which entry the receiver must have applied.
+/// States that the sender leads a group in a term, and that it has applied the entry at a log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Beat {
     pub(super) group: GroupId,

@@ -5,40 +5,69 @@
 //! - A follower refuses votes for one lease after it last heard its leader, and campaigns an election timeout later.
 //!   A leader refuses votes, and accepts proposals, for one lease after a quorum confirmed. These are openraft's rules.
 //! - A replica that may have voted in a later term neither sends nor confirms heartbeats of an earlier one.
-//! - A leader that stays busy for a heartbeat interval without applying anything is not listed, so a group that hangs
+//! - A leader whose openraft task does not respond within a heartbeat interval is not listed, so a group that hangs
 //!   loses its followers.
+//! - A follower commits the entry that a heartbeat names only if its log has that entry, with the leader's term.
 //!
 //! Tested by `tests.rs`.
 
 use super::Heartbeats;
+use super::leading::{Leading, Listing, Reply};
 use super::message::Beat;
 use crate::election_guard::ElectionGuard;
+use crate::floor::Floor;
+use crate::group_log::GroupLog;
 use crate::machine::Machine;
-use crate::network::LocalAcks;
+use crate::network::{CommitNotices, LocalAcks, NodeRoundTrip};
 use crate::read_lease::ReadLease;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
-use crate::types::{Config, StoredMembership, Vote};
+use crate::types::{Config, Metrics, ServerMetrics, StoredMembership, Vote, log_id};
 use meridian_base::{GroupId, NodeId};
 use meridian_runtime as rt;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::VoteRequest;
-use std::collections::BTreeMap;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
+type Raft = openraft::Raft<Config, Machine>;
 type RaftInstant = openraft::alias::InstantOf<Config>;
 
+/// For how long a follower that lacks a named entry waits for it before it declines. The entry is usually on its way.
+const LAG_TOLERATED: Duration = Duration::from_secs(1);
+
+/// What a participant shares with the rest of its replica.
+pub(crate) struct ReplicaParts {
+    pub(crate) group: GroupId,
+    pub(crate) node: NodeId,
+    pub(crate) raft: Raft,
+    pub(crate) tasks: rt::TaskGroup,
+    pub(crate) log: GroupLog,
+    pub(crate) floor: Arc<Floor>,
+    pub(crate) ticks: Arc<Ticks>,
+    pub(crate) election_guard: Arc<ElectionGuard>,
+    pub(crate) timing: Timing,
+    pub(crate) round_trip: NodeRoundTrip,
+    pub(crate) local_acks: Arc<LocalAcks>,
+    pub(crate) read_lease: Arc<ReadLease>,
+    pub(crate) commit_notices: Arc<CommitNotices>,
+}
+
+/// A regular round of heartbeats.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    pub(super) now: rt::Instant,
+    pub(super) next: rt::Instant,
+    /// How old a commit must be to be named.
+    pub(super) commit_delay: Duration,
+}
+
 pub(crate) struct Participant {
-    group: GroupId,
-    node: NodeId,
-    raft: openraft::Raft<Config, Machine>,
-    ticks: Arc<Ticks>,
-    election_guard: Arc<ElectionGuard>,
-    timing: Timing,
-    local_acks: Arc<LocalAcks>,
-    read_lease: Arc<ReadLease>,
+    replica: ReplicaParts,
+    metrics: Metrics,
+    server_metrics: ServerMetrics,
     heartbeats: OnceLock<Weak<Heartbeats>>,
     /// Each unfinished proposal holds a clone.
     proposals: Arc<()>,
@@ -49,6 +78,8 @@ pub(crate) struct Participant {
 struct State {
     /// The applied log index at the last check, if the group was busy.
     busy_at: Option<u64>,
+    /// Whether openraft has yet to finish a request of [`Participant::call`].
+    is_calling: bool,
     following: Option<Following>,
     leading: Option<Leading>,
 }
@@ -59,6 +90,8 @@ struct Following {
     /// Zero once the leader has begun a transfer.
     lease: Duration,
     election_timeout: Duration,
+    /// Since when it has lacked a named entry without hearing from the group itself.
+    lacks_since: Option<rt::Instant>,
 }
 
 impl Following {
@@ -67,125 +100,16 @@ impl Following {
     }
 }
 
-struct Leading {
-    vote: Vote,
-    /// The result of the last check.
-    listing: Option<Listing>,
-    members: BTreeMap<NodeId, Member>,
-    /// The time of the last acknowledgement that openraft received from [`LocalAcks`].
-    renewed_at: Option<RaftInstant>,
-}
-
-/// What a leader knows of another member. The times are those at which the batches were sent.
-#[derive(Default)]
-struct Member {
-    latest: Option<(rt::Instant, Reply)>,
-    confirmed_at: Option<rt::Instant>,
-}
-
-/// A member's response to one heartbeat of a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reply {
-    /// It follows this leader and has applied what the heartbeat names.
-    Confirmed,
-    /// It needs the group's own heartbeats.
-    Declined,
-    /// The group's own heartbeats would not reach it either.
-    Unreachable,
-}
-
-/// A group that this replica leads, and in which it has applied an entry of its own term.
-#[derive(Clone)]
-pub(super) struct Listing {
-    group: GroupId,
-    vote: Vote,
-    applied: u64,
-    /// The commit index that the members have been sent.
-    reported: u64,
-    /// Whether the whole log is applied, and no proposal is unfinished.
-    is_idle: bool,
-    membership: Arc<StoredMembership>,
-}
-
-impl Listing {
-    /// The members of a busy group need not have applied anything, because entries are on their way.
-    pub(super) fn beat(&self) -> Beat {
-        let applied = if self.is_idle { self.applied.min(self.reported) } else { 0 };
-        Beat { group: self.group, term: self.vote.leader_id.term, applied }
-    }
-
-    pub(super) fn others(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.membership.nodes().map(|(id, _)| *id);
-        members.filter(|id| *id != self.vote.leader_id.voted_for).map(NodeId)
-    }
-
-    pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        voters(&self.membership).is_some_and(|voters| voters.contains(&node.0))
-    }
-
-    /// The number of other voters that form a quorum with the leader.
-    pub(super) fn confirmations_needed(&self) -> usize {
-        voters(&self.membership).map_or(usize::MAX, |voters| voters.len() / 2)
-    }
-}
-
-/// `None` during a change of voters.
-fn voters(membership: &StoredMembership) -> Option<&std::collections::BTreeSet<u64>> {
-    let [voters] = membership.get_joint_config().as_slice() else { return None };
-    Some(voters)
-}
-
-impl Leading {
-    fn needs_timer(&self) -> bool {
-        let is_content = |other| {
-            let latest = self.members.get(&other).and_then(|member| member.latest);
-            latest.is_some_and(|(_, reply)| reply != Reply::Declined)
-        };
-        !self.listing.as_ref().is_some_and(|listing| listing.others().all(is_content))
-    }
-
-    /// The members that confirmed a batch within the lease.
-    fn confirmed_within(&self, lease: Duration) -> impl Iterator<Item = NodeId> {
-        let is_recent =
-            move |member: &Member| member.confirmed_at.is_some_and(|at| at.elapsed() < lease);
-        self.members.iter().filter(move |(_, member)| is_recent(member)).map(|(id, _)| *id)
-    }
-
-    fn has_lease(&self, membership: &StoredMembership, lease: Duration) -> bool {
-        voters(membership).is_some_and(|voters| {
-            let confirmed = self.confirmed_within(lease).filter(|id| voters.contains(&id.0));
-            confirmed.count() >= voters.len() / 2
-        })
-    }
-}
-
 impl Participant {
-    pub(crate) fn new(
-        (group, node): (GroupId, NodeId),
-        raft: openraft::Raft<Config, Machine>,
-        ticks: Arc<Ticks>,
-        election_guard: Arc<ElectionGuard>,
-        timing: Timing,
-        (local_acks, read_lease): (Arc<LocalAcks>, Arc<ReadLease>),
-    ) -> Arc<Participant> {
+    pub(crate) fn new(replica: ReplicaParts) -> Arc<Participant> {
+        let (metrics, server_metrics) = (replica.raft.metrics(), replica.raft.server_metrics());
         let (heartbeats, proposals, state) = Default::default();
-        Arc::new(Participant {
-            group,
-            node,
-            raft,
-            ticks,
-            election_guard,
-            timing,
-            local_acks,
-            read_lease,
-            heartbeats,
-            proposals,
-            state,
-        })
+        Arc::new(Participant { replica, metrics, server_metrics, heartbeats, proposals, state })
     }
 
     pub(super) fn join(&self, heartbeats: &Arc<Heartbeats>) {
         let _ = self.heartbeats.set(Arc::downgrade(heartbeats));
+        let _ = self.replica.round_trip.set(Arc::clone(&heartbeats.round_trip));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -193,138 +117,207 @@ impl Participant {
     }
 
     fn vote(&self) -> Vote {
-        self.raft.server_metrics().borrow_watched().vote
+        self.server_metrics.borrow_watched().vote
     }
 
     fn membership(&self) -> Arc<StoredMembership> {
-        Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config)
+        Arc::clone(&self.server_metrics.borrow_watched().membership_config)
     }
 
     fn quorum_acked_at(&self) -> Option<RaftInstant> {
-        self.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.into_inner())
+        self.metrics.borrow_watched().last_quorum_acked.map(|at| at.into_inner())
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.raft.metrics().borrow_watched().running_state.is_ok()
+        self.metrics.borrow_watched().running_state.is_ok()
     }
 
     pub(crate) fn local_acks(&self) -> &LocalAcks {
-        &self.local_acks
+        &self.replica.local_acks
     }
 
     /// Stops or resumes openraft's timer after a change of the state.
     fn adjust_timer(&self, state: &State) {
         let leading = state.leading.as_ref().filter(|leading| !leading.needs_timer());
         let following = state.following.as_ref().map(|following| following.vote);
-        self.ticks.replace_under(leading.map(|leading| leading.vote).or(following));
+        self.replica.ticks.replace_under(leading.map(|leading| leading.vote).or(following));
+    }
+
+    /// Starts a request to openraft, unless the previous one is unfinished. A replica that has stopped ignores it.
+    fn call<F: Future + Send>(
+        self: &Arc<Self>,
+        state: &mut State,
+        request: impl FnOnce(Raft) -> F + Send + 'static,
+    ) {
+        if std::mem::replace(&mut state.is_calling, true) {
+            return;
+        }
+        let participant = Arc::clone(self);
+        self.replica.tasks.spawn(Box::pin(async move {
+            request(participant.replica.raft.clone()).await;
+            participant.state().is_calling = false;
+        }));
     }
 
     fn listing(&self) -> Option<Listing> {
-        let (term_min, metrics) = (self.read_lease.term_min(), self.raft.metrics());
-        let metrics = metrics.borrow_watched();
+        let term_min = self.replica.read_lease.term_min();
+        let metrics = self.metrics.borrow_watched();
         let (vote, applied) = (metrics.vote, metrics.last_applied?);
         let term = vote.leader_id.term;
         let leads = metrics.state.is_leader()
             && metrics.running_state.is_ok()
-            && vote == Vote::new_committed(term, self.node.0)
+            && vote == Vote::new_committed(term, self.replica.node.0)
             && term >= term_min
             && applied.committed_leader_id().term == term;
+        let is_idle = metrics.last_log_index == Some(applied.index)
+            && Arc::strong_count(&self.proposals) == 1;
+        // The members of a busy group need not have been sent any commit, because entries are on their way.
+        let reported =
+            || self.replica.read_lease.reported_commit().filter(|_| is_idle).unwrap_or(0);
         let listing = leads.then(|| Listing {
-            group: self.group,
+            group: self.replica.group,
             vote,
             applied: applied.index,
-            reported: self.read_lease.reported_commit().unwrap_or(0),
-            is_idle: metrics.last_log_index == Some(applied.index)
-                && Arc::strong_count(&self.proposals) == 1,
+            named: applied.index.min(reported()),
+            is_idle,
+            declined_since: None,
             membership: Arc::clone(&metrics.membership_config),
         });
-        listing.filter(|listing| listing.is_voter(self.node) && listing.others().next().is_some())
+        listing.filter(|listing| {
+            listing.is_voter(self.replica.node) && listing.others().next().is_some()
+        })
     }
 
     /// The listing of a group in which a heartbeat can take the place of a ReadIndex round.
     pub(super) fn idle_listing(&self) -> Option<Listing> {
-        self.listing().filter(|listing| listing.is_idle && !self.ticks.is_suspended())
+        self.listing().filter(|listing| listing.is_idle && !self.replica.ticks.is_suspended())
     }
 
     /// Checks whether this replica belongs in the next regular batch, and resumes its own heartbeats if it does not.
-    pub(super) fn check(&self) -> Option<Listing> {
+    pub(super) fn check(self: &Arc<Self>, round: Round) -> Option<Listing> {
         let mut state = self.state();
-        let listing = self.listing().filter(|_| !self.ticks.is_suspended());
+        self.schedule_election(&state, round.next);
+        let mut listing = self.listing().filter(|_| !self.replica.ticks.is_suspended());
         let busy_at = listing.as_ref().filter(|it| !it.is_idle).map(|it| it.applied);
-        let hangs = std::mem::replace(&mut state.busy_at, busy_at) == busy_at && busy_at.is_some();
-        let listing = listing.filter(|_| !hangs);
+        let is_slow =
+            std::mem::replace(&mut state.busy_at, busy_at) == busy_at && busy_at.is_some();
+        if is_slow && state.is_calling {
+            // A task that hangs would send no heartbeats of its own either.
+            return None;
+        }
+        if is_slow {
+            self.call(&mut state, async |raft| raft.with_raft_state(|_| ()).await);
+        }
         if let Some(Listing { vote, .. }) = listing
             && state.leading.as_ref().is_none_or(|leading| leading.vote != vote)
         {
-            let members = BTreeMap::new();
-            state.leading = Some(Leading { vote, listing: None, members, renewed_at: None });
-            state.following = None;
+            (state.leading, state.following) = (Some(Leading::new(vote)), None);
         }
-        state.leading.as_mut()?.listing.clone_from(&listing);
+        let leading = state.leading.as_mut()?;
+        if let Some(listing) = &mut listing {
+            listing.declined_since = leading.declined_since();
+            if self.replica.commit_notices.rely_on_heartbeats() {
+                let commit = leading.delayed_commit(listing.applied, round.now, round.commit_delay);
+                listing.named = listing.named.max(commit);
+            }
+        }
+        leading.listing.clone_from(&listing);
         self.adjust_timer(&state);
         listing
     }
 
-    /// Extends the read lease, after a quorum has confirmed a heartbeat. `sent_at` is on [`rt::uptime`].
-    pub(super) fn renew_read_lease(&self, sent: &Listing, sent_at: Duration) {
-        self.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
+    pub(super) fn send_own_heartbeat(self: &Arc<Self>) {
+        let mut state = self.state();
+        if !state.is_calling {
+            state.leading.iter_mut().for_each(Leading::note_own_heartbeat);
+        }
+        self.call(&mut state, async |raft| raft.trigger().heartbeat().await);
     }
 
-    pub(super) fn record(&self, sent: &Listing, from: NodeId, sent_at: rt::Instant, reply: Reply) {
+    /// Extends the read lease, after a quorum has confirmed a heartbeat. `sent_at` is on [`rt::uptime`].
+    pub(super) fn renew_read_lease(&self, sent: &Listing, sent_at: Duration) {
+        self.replica.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
+    }
+
+    pub(super) fn record(
+        &self,
+        sent: &Listing,
+        from: NodeId,
+        call: Range<rt::Instant>,
+        reply: Reply,
+    ) {
         let mut state = self.state();
         let Some(leading) = state.leading.as_mut().filter(|one| one.vote == sent.vote) else {
             return;
         };
-        let member = leading.members.entry(from).or_default();
-        if reply == Reply::Confirmed {
-            member.confirmed_at = member.confirmed_at.max(Some(sent_at));
-        }
-        if member.latest.is_none_or(|(at, _)| at <= sent_at)
-            && member.latest.replace((sent_at, reply)).is_none_or(|(_, before)| before != reply)
-        {
+        if leading.record(from, call, reply) {
             self.adjust_timer(&state);
         }
     }
 
     /// Handles a heartbeat of a batch, and returns whether this replica confirms it.
-    pub(super) fn follow(&self, from: NodeId, beat: &Beat, now: rt::Instant) -> bool {
+    pub(super) fn follow(self: &Arc<Self>, from: NodeId, beat: &Beat, now: rt::Instant) -> bool {
         let (mut state, vote) = (self.state(), Vote::new_committed(beat.term, from.0));
-        if self.vote() != vote || !self.read_lease.promise(from, beat.term) {
+        if self.vote() != vote || !self.replica.read_lease.promise(from, beat.term) {
             return false;
         }
         match state.following.as_mut().filter(|following| following.vote == vote) {
             Some(following) => following.heard_at = following.heard_at.max(now),
             None => {
                 let (lease, election_timeout) =
-                    (self.timing.lease(), self.timing.election_timeout());
-                state.following = Some(Following { vote, heard_at: now, lease, election_timeout });
+                    (self.replica.timing.lease(), self.replica.timing.election_timeout());
+                state.following = Some(Following {
+                    vote,
+                    heard_at: now,
+                    lease,
+                    election_timeout,
+                    lacks_since: None,
+                });
                 state.leading = None;
                 self.adjust_timer(&state);
             }
         }
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.running_state.is_ok()
-            && metrics.last_applied.is_some_and(|id| id.index >= beat.applied)
+        let committed = {
+            let metrics = self.metrics.borrow_watched();
+            metrics.running_state.is_ok().then(|| metrics.local_committed.map(|id| id.index))
+        };
+        let Some(committed) = committed else { return false };
+        let has_entry =
+            committed >= Some(beat.applied) || self.commit(&mut state, vote, beat.applied);
+        let Some(Following { lacks_since, .. }) = &mut state.following else { return false };
+        *lacks_since = lacks_since.or(Some(now)).filter(|_| !has_entry);
+        lacks_since.is_none_or(|since| now < since + LAG_TOLERATED)
+    }
+
+    /// Passes openraft the commit notice that the leader has omitted. False if the log lacks the entry.
+    fn commit(self: &Arc<Self>, state: &mut State, vote: Vote, index: u64) -> bool {
+        let entry = log_id(vote.leader_id.term, index);
+        if !self.replica.log.contains(entry) || self.replica.floor.check_leader(&vote).is_err() {
+            return false;
+        }
+        let (prev_log_id, leader_commit) = (Some(entry), Some(entry));
+        let notice = AppendEntriesRequest { vote, prev_log_id, leader_commit, entries: Vec::new() };
+        self.call(state, async |raft| raft.append_entries(notice).await);
+        true
     }
 
     /// Records one of the group's own messages from a leader.
     pub(crate) fn heard(&self, vote: &Vote) {
         if let Some(following) = self.state().following.as_mut().filter(|one| one.vote == *vote) {
-            following.heard_at = rt::now();
+            (following.heard_at, following.lacks_since) = (rt::now(), None);
         }
     }
 
     /// Sets a timer if the leader's silence calls for an election before `next_check`.
-    pub(super) fn schedule_election(self: &Arc<Self>, next_check: rt::Instant) {
-        let at = self.state().following.as_ref().map(Following::election_at);
+    fn schedule_election(self: &Arc<Self>, state: &State, next_check: rt::Instant) {
+        let at = state.following.as_ref().map(Following::election_at);
         if let Some(at) = at.filter(|at| *at < next_check) {
             let participant = Arc::clone(self);
             rt::spawn(async move {
                 rt::sleep_until(at).await;
                 if participant.end_following() {
                     // A replica that has stopped holds no elections.
-                    let _ = participant.raft.trigger().elect(true).await;
+                    let _ = participant.replica.raft.trigger().elect(true).await;
                 }
             });
         }
@@ -336,8 +329,8 @@ impl Participant {
         let ended = state.following.take_if(|following| following.election_at() <= rt::now());
         self.adjust_timer(&state);
         ended.is_some_and(|following| following.vote == self.vote())
-            && self.election_guard.allows_elections()
-            && !self.ticks.is_suspended()
+            && self.replica.election_guard.allows_elections()
+            && !self.replica.ticks.is_suspended()
     }
 
     /// Returns this replica's vote if a lease or a promise forbids it to grant the request.
@@ -345,20 +338,20 @@ impl Participant {
         let (state, vote) = (self.state(), self.vote());
         let follows = |one: &Following| one.vote == vote && one.heard_at.elapsed() < one.lease;
         let leads = |one: &Leading| {
-            one.vote == vote && one.has_lease(&self.membership(), self.timing.lease())
+            one.vote == vote && one.has_lease(&self.membership(), self.replica.timing.lease())
         };
         let is_leased = state.following.as_ref().is_some_and(follows)
             || state.leading.as_ref().is_some_and(leads);
         let is_refused = is_leased
             && request.leadership_transfer_from != Some(vote)
-            && vote.leader_id.term >= self.read_lease.term_min();
-        (is_refused || !self.read_lease.permits(request, is_binding)).then_some(vote)
+            && vote.leader_id.term >= self.replica.read_lease.term_min();
+        (is_refused || !self.replica.read_lease.permits(request, is_binding)).then_some(vote)
     }
 
     /// Records that the leader of `term` is transferring its leadership, which ends its lease.
     pub(crate) fn note_transfer(&self, term: u64) {
         let mut state = self.state();
-        self.read_lease.end_term(term);
+        self.replica.read_lease.end_term(term);
         if let Some(following) = state.following.as_mut().filter(|f| f.vote.leader_id.term == term)
         {
             following.lease = Duration::ZERO;
@@ -369,7 +362,7 @@ impl Participant {
     /// leader has lost its quorum.
     pub(crate) async fn begin_proposal(&self) -> Option<Arc<()>> {
         let token = Arc::clone(&self.proposals);
-        let lease = self.timing.lease();
+        let lease = self.replica.timing.lease();
         let (vote, acked_at) = {
             let state = self.state();
             let Some(leading) = &state.leading else { return Some(token) };
@@ -386,8 +379,7 @@ impl Participant {
             if is_recent {
                 return Some(token);
             }
-            let offer = |member| (member, leading.vote);
-            self.local_acks.offer(leading.confirmed_within(lease).map(offer).collect());
+            self.replica.local_acks.offer(leading.vote, leading.confirmations(lease));
             (leading.vote, acked_at)
         };
         // Boxed, because it is rare and would enlarge the future of every proposal.
@@ -397,15 +389,15 @@ impl Participant {
 
     /// If this fails, openraft refuses the proposal.
     async fn renew_lease(&self, vote: Vote, acked_before: Option<RaftInstant>) {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.replica.raft.metrics();
         let renewal = async {
-            self.raft.trigger().heartbeat().await.ok()?;
+            self.replica.raft.trigger().heartbeat().await.ok()?;
             while self.quorum_acked_at() == acked_before {
                 metrics.changed().await.ok()?;
             }
             self.quorum_acked_at()
         };
-        let renewed_at = rt::timeout(self.timing.lease(), renewal).await.ok().flatten();
+        let renewed_at = rt::timeout(self.replica.timing.lease(), renewal).await.ok().flatten();
         if let Some(leading) = self.state().leading.as_mut().filter(|one| one.vote == vote) {
             leading.renewed_at = renewed_at.or(leading.renewed_at);
         }

@@ -3,6 +3,7 @@
 mod commit_notices;
 mod eviction;
 mod lease;
+mod overload;
 mod read_lease;
 
 use super::*;
@@ -39,6 +40,8 @@ struct World {
     is_without_leases: bool,
     /// Added to the requests of the first node.
     delay: Duration,
+    /// Added to the messages of single groups.
+    append_delay: Duration,
 }
 
 #[derive(Clone, Default)]
@@ -68,6 +71,10 @@ impl Network for Port {
             let is_vote = matches!(decode_request(&message), Ok(Request::PreVote(_)));
             self.1.world().messages += 1;
             self.1.world().votes += usize::from(is_vote);
+            let delay = self.1.world().append_delay;
+            if !delay.is_zero() {
+                rt::sleep(delay).await;
+            }
             self.travel(to).await;
             let group = self.1.world().groups[&(to, id)].clone();
             let response = group.handle(&message).await;

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// With fewer groups, their pipelines form the batches.
@@ -21,7 +21,7 @@ const GROUPS_MIN: usize = 8;
 const WINDOW_ENTRIES: usize = 32;
 /// Each lets the runtime poll some dozens of ready tasks, and returns at once if there are none.
 const YIELDS: usize = 3;
-const WAIT_MAX: Duration = Duration::from_millis(5);
+const YIELD_TIME_MAX: Duration = Duration::from_millis(5);
 
 pub(super) struct Batching {
     runtime: Option<Handle>,
@@ -52,17 +52,22 @@ impl Batching {
         }
     }
 
-    /// Blocks the writer's thread.
-    pub(super) fn wait_for_ready_tasks(&self) {
-        let Some(runtime) = self.runtime.as_ref().filter(|_| self.is_worthwhile) else { return };
+    /// Runs `work`, and blocks the writer's thread while the tasks that are ready run. Under load, `work` runs on the
+    /// runtime too, so that the tasks which it wakes cost one wake-up of a thread together.
+    pub(super) fn run_before_ready_tasks(&self, work: impl FnOnce() + Send + 'static) {
+        let Some(runtime) = self.runtime.as_ref().filter(|_| self.is_worthwhile) else {
+            return work();
+        };
         let (done, is_done) = mpsc::sync_channel::<()>(0);
         runtime.spawn(async move {
-            for _ in 0..YIELDS {
+            work();
+            let began = Instant::now();
+            for _ in (0..YIELDS).take_while(|_| began.elapsed() < YIELD_TIME_MAX) {
                 tokio::task::yield_now().await;
             }
             drop(done);
         });
-        let _ = is_done.recv_timeout(WAIT_MAX);
+        let _ = is_done.recv();
     }
 }
 

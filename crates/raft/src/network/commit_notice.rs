@@ -13,8 +13,9 @@ use crate::types::Config;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use meridian_runtime as rt;
 use openraft::raft::AppendEntriesRequest;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -23,57 +24,95 @@ type Append = AppendEntriesRequest<Config>;
 /// How long a notice waits if a proposal is expected. This exceeds the 3 ms batching delay that a pipeline may insert
 /// between proposals.
 const EXPECTED_WITHIN: Duration = Duration::from_millis(4);
-/// How long a deferred notice waits.
+/// How long a notice waits under [`Deferral::Timer`].
 const DEFERRED_FOR: Duration = Duration::from_millis(200);
+
+/// How long a leader may withhold its commit notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Deferral {
+    #[default]
+    None,
+    /// For a fixed time. Every member must support subscriptions.
+    Timer,
+    /// Without limit. Every member must also commit the entry that a [batched heartbeat](crate::heartbeats) names.
+    Heartbeat,
+}
 
 /// When the notices of one leader are sent. By default that is immediately.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     expects_proposal: AtomicBool,
-    may_defer: AtomicBool,
-    expedited_until: Mutex<Option<rt::Instant>>,
-    expedited: Notify,
+    state: Mutex<State>,
+    /// Sends the notices that are waiting.
+    flush: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    deferral: Deferral,
+    expedited_until: Option<rt::Instant>,
 }
 
 impl CommitNotices {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
     pub(crate) fn expect_proposal(&self, is_expected: bool) {
         self.expects_proposal.store(is_expected, Ordering::Relaxed);
     }
 
-    pub(crate) fn allow_deferring(&self, is_allowed: bool) {
-        self.may_defer.store(is_allowed, Ordering::Relaxed);
+    pub(crate) fn defer(&self, deferral: Deferral) {
+        let before = std::mem::replace(&mut self.state().deferral, deferral);
+        if before == Deferral::Heartbeat && deferral != before {
+            self.flush.notify_waiters();
+        }
+    }
+
+    pub(crate) fn rely_on_heartbeats(&self) -> bool {
+        self.state().deferral == Deferral::Heartbeat
     }
 
     /// Sends the deferred notices, and defers none for some time.
     pub(crate) fn expedite(&self, duration: Duration) {
-        let mut until = self.expedited_until.lock().expect("no holder panics");
-        *until = Some(rt::now() + duration).max(*until);
-        self.expedited.notify_waiters();
+        let mut state = self.state();
+        state.expedited_until = Some(rt::now() + duration).max(state.expedited_until);
+        self.flush.notify_waiters();
     }
 
-    fn delay(&self) -> Option<Duration> {
-        let is_expedited = || {
-            let until = *self.expedited_until.lock().expect("no holder panics");
-            until.is_some_and(|until| rt::now() < until)
-        };
-        if self.may_defer.load(Ordering::Relaxed) && !is_expedited() {
-            return Some(DEFERRED_FOR);
-        }
-        self.expects_proposal.load(Ordering::Relaxed).then_some(EXPECTED_WITHIN)
+    fn current_deferral(&self) -> Deferral {
+        let mut state = self.state();
+        state.expedited_until.take_if(|until| *until <= rt::now());
+        if state.expedited_until.is_some() { Deferral::None } else { state.deferral }
     }
 
-    /// The request that replaces a notice. After a heartbeat the stream ends, and nothing waits.
-    async fn successor(
+    /// The request to send in place of a notice. After a heartbeat the stream ends, and nothing waits.
+    async fn replace(
         &self,
+        mut notice: Append,
         requests: &mut (impl Stream<Item = Append> + Unpin),
-    ) -> Option<Append> {
-        let expedited = self.expedited.notified();
-        let Some(delay) = self.delay() else { return requests.next().now_or_never().flatten() };
+    ) -> Append {
+        let mut flush = pin!(self.flush.notified());
+        let delay = match self.current_deferral() {
+            Deferral::Heartbeat => loop {
+                tokio::select! {
+                    biased;
+                    next = requests.next() => match next {
+                        Some(next) if next.entries.is_empty() => notice = next,
+                        next => return next.unwrap_or(notice),
+                    },
+                    () = &mut flush => return notice,
+                }
+            },
+            Deferral::Timer => DEFERRED_FOR,
+            Deferral::None if self.expects_proposal.load(Ordering::Relaxed) => EXPECTED_WITHIN,
+            Deferral::None => return requests.next().now_or_never().flatten().unwrap_or(notice),
+        };
         tokio::select! {
             biased;
-            next = requests.next() => next,
-            () = expedited => None,
-            () = rt::sleep(delay) => None,
+            next = requests.next() => next.unwrap_or(notice),
+            () = flush => notice,
+            () = rt::sleep(delay) => notice,
         }
     }
 }
@@ -85,10 +124,8 @@ pub(super) fn merged(
 ) -> impl Stream<Item = Append> {
     stream::unfold((requests.fuse(), notices), |(mut requests, notices)| async move {
         let mut request = requests.next().await?;
-        if request.entries.is_empty()
-            && let Some(next) = notices.successor(&mut requests).await
-        {
-            request = next;
+        if request.entries.is_empty() {
+            request = notices.replace(request, &mut requests).await;
         }
         Some((request, (requests, notices)))
     })
@@ -106,10 +143,10 @@ mod tests {
         Append { vote: Vote::new_committed(1, 1), prev_log_id: None, leader_commit: None, entries }
     }
 
-    fn notices(is_expected: bool, may_defer: bool) -> Arc<CommitNotices> {
+    fn notices(is_expected: bool, deferral: Deferral) -> Arc<CommitNotices> {
         let notices = Arc::<CommitNotices>::default();
         notices.expect_proposal(is_expected);
-        notices.allow_deferring(may_defer);
+        notices.defer(deferral);
         notices
     }
 
@@ -121,13 +158,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_notice_waits_for_a_limited_time() {
+    async fn a_notice_waits_as_long_as_its_deferral_allows() {
         for (notices, after_ms, expected) in [
-            (notices(true, false), 2, vec![1]),
-            (notices(true, false), 6, vec![0, 1]),
-            (notices(false, false), 2, vec![0, 1]),
-            (notices(false, true), 190, vec![1]),
-            (notices(false, true), 210, vec![0, 1]),
+            (notices(true, Deferral::None), 2, vec![1]),
+            (notices(true, Deferral::None), 6, vec![0, 1]),
+            (notices(false, Deferral::None), 2, vec![0, 1]),
+            (notices(false, Deferral::Timer), 190, vec![1]),
+            (notices(false, Deferral::Timer), 210, vec![0, 1]),
+            (notices(false, Deferral::Heartbeat), 60_000, vec![1]),
         ] {
             let later = rt::sleep(Duration::from_millis(after_ms)).map(|()| append(1));
             let requests = stream::iter([append(0)]).chain(stream::once(Box::pin(later)));
@@ -138,8 +176,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_goes_at_once() {
-        for notices in [notices(false, false), notices(true, false), notices(false, true)] {
-            let sent = merged(stream::iter([append(0)]), notices);
+        for deferral in [Deferral::None, Deferral::Timer, Deferral::Heartbeat] {
+            let sent = merged(stream::iter([append(0)]), notices(true, deferral));
             assert_eq!(sent.count().now_or_never(), Some(1));
         }
     }

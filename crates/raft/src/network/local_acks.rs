@@ -2,7 +2,7 @@
 //!
 //! openraft refuses proposals unless a quorum has acknowledged one of its own messages within the lease. Before the
 //! first proposal after an idle period, the leader therefore triggers a heartbeat and acknowledges it locally for the
-//! members that have confirmed a batch, which saves a round trip.
+//! members that have confirmed a batch, which saves a round trip. The other members are not sent it either.
 //!
 //! # Invariants
 //!
@@ -12,7 +12,6 @@
 
 use crate::types::Vote;
 use meridian_base::NodeId;
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
@@ -21,8 +20,8 @@ pub(crate) struct LocalAcks(Mutex<State>);
 #[derive(Default)]
 struct State {
     pending_reads: usize,
-    /// The vote under which each member has confirmed.
-    offered: BTreeMap<NodeId, Vote>,
+    /// The leader's vote, and whether each member has confirmed it.
+    offered: Vec<(NodeId, Vote, bool)>,
 }
 
 /// A pending ReadIndex round.
@@ -41,17 +40,21 @@ impl LocalAcks {
         PendingRead(self)
     }
 
-    /// Allows one local acknowledgement for each of these members, and none for the others.
-    pub(crate) fn offer(&self, members: BTreeMap<NodeId, Vote>) {
+    /// Answers the next heartbeat to each of these members locally, with whether it has confirmed a batch.
+    pub(crate) fn offer(&self, vote: Vote, members: impl Iterator<Item = (NodeId, bool)>) {
         let mut state = self.state();
         if state.pending_reads == 0 {
-            state.offered = members;
+            state.offered.clear();
+            state.offered.extend(members.map(|(member, confirmed)| (member, vote, confirmed)));
         }
     }
 
-    /// Whether a heartbeat counts as acknowledged without being sent.
-    pub(crate) fn take(&self, to: NodeId, vote: Vote) -> bool {
-        self.state().offered.remove(&to) == Some(vote)
+    /// Whether a heartbeat counts as acknowledged; `None` if it must be sent.
+    pub(crate) fn take(&self, to: NodeId, vote: Vote) -> Option<bool> {
+        let offered = &mut self.state().offered;
+        let at = offered.iter().position(|(member, ..)| *member == to)?;
+        let (_, offered_under, has_confirmed) = offered.swap_remove(at);
+        (offered_under == vote).then_some(has_confirmed)
     }
 }
 
@@ -68,16 +71,16 @@ mod tests {
     #[test]
     fn only_one_heartbeat_of_the_same_vote_without_a_pending_read_is_acknowledged() {
         let (acks, vote, member) = (LocalAcks::default(), Vote::new_committed(2, 1), NodeId(2));
-        let offer = || acks.offer(BTreeMap::from([(member, vote)]));
+        let offer = || acks.offer(vote, [(member, true)].into_iter());
         offer();
-        assert!(!acks.take(member, Vote::new_committed(3, 1)));
+        assert_eq!(acks.take(member, Vote::new_committed(3, 1)), None);
         offer();
         let read = acks.begin_read();
-        assert!(!acks.take(member, vote), "offered before the read");
+        assert_eq!(acks.take(member, vote), None, "offered before the read");
         offer();
-        assert!(!acks.take(member, vote), "offered during the read");
+        assert_eq!(acks.take(member, vote), None, "offered during the read");
         drop(read);
         offer();
-        assert!(acks.take(member, vote) && !acks.take(member, vote));
+        assert_eq!([(); 2].map(|()| acks.take(member, vote)), [Some(true), None]);
     }
 }

@@ -52,30 +52,57 @@ impl MemberList {
 impl IdentityFile {
     /// The cluster's members as last known, this node included; empty without a cluster.
     pub fn members(&self) -> Members {
-        self.update_members(|_| ())
+        self.with_list(|list| list.members.clone()).unwrap_or_default()
     }
 
-    /// Changes the member list, which begins as the nodes of the bootstrap record, and returns it.
+    /// The ids of the members of a region that the bootstrap record names too.
+    pub fn initial_members(&self, region: &str) -> Vec<u64> {
+        let ids = self.with_list(|list| {
+            let of_region = list.members.iter().filter(|(_, member)| member.region == region);
+            of_region.map(|(id, _)| *id).collect()
+        });
+        let mut ids: Vec<u64> = ids.unwrap_or_default();
+        let stored = self.stored.lock().expect("no holder panics");
+        ids.retain(|id| stored.founding.as_ref().is_some_and(|it| it.nodes.contains_key(id)));
+        ids
+    }
+
+    /// Changes the member list, and returns it.
     pub fn update_members(&self, change: impl FnOnce(&mut Members)) -> Members {
-        let Some(founding) = self.founding() else { return Members::new() };
-        let cluster = founding.cluster;
-        let mut list = self.members.lock().expect("no holder panics");
-        list.take_if(|list| list.cluster != cluster);
-        let first =
-            MemberList { format: FORMAT, cluster, members: founding.nodes, is_unsaved: false };
-        let list = list.get_or_insert(first);
-        let before = list.members.clone();
-        change(&mut list.members);
-        if let Some(volume) =
-            self.volume.as_ref().filter(|_| list.is_unsaved || list.members != before)
-        {
-            let written = volume.replace_json(FILE, list);
-            if let Some(error) = written.as_ref().err().filter(|_| !list.is_unsaved) {
-                tracing::warn!(%error, "the member list was not saved; the write is retried");
+        let updated = self.with_list(|list| {
+            let before = list.members.clone();
+            change(&mut list.members);
+            if list.members == before {
+                return before;
             }
-            list.is_unsaved = written.is_err();
+            self.save(list);
+            list.members.clone()
+        });
+        updated.unwrap_or_default()
+    }
+
+    /// Opens the member list, which begins as the nodes of the bootstrap record. `None` without a cluster.
+    fn with_list<T>(&self, access: impl FnOnce(&mut MemberList) -> T) -> Option<T> {
+        let cluster = self.cluster()?;
+        let mut list = self.members.lock().expect("no holder panics");
+        if list.as_ref().is_none_or(|list| list.cluster != cluster) {
+            let members = self.founding()?.nodes;
+            *list = Some(MemberList { format: FORMAT, cluster, members, is_unsaved: false });
         }
-        list.members.clone()
+        let list = list.as_mut()?;
+        if list.is_unsaved {
+            self.save(list);
+        }
+        Some(access(list))
+    }
+
+    fn save(&self, list: &mut MemberList) {
+        let Some(volume) = &self.volume else { return };
+        let written = volume.replace_json(FILE, list);
+        if let Some(error) = written.as_ref().err().filter(|_| !list.is_unsaved) {
+            tracing::warn!(%error, "the member list was not saved; the write is retried");
+        }
+        list.is_unsaved = written.is_err();
     }
 }
 
@@ -108,6 +135,7 @@ mod tests {
         std::fs::remove_dir(&obstacle).unwrap();
         assert_eq!(identity.members().len(), 2);
         assert_eq!(ids(), [1, 2]);
+        assert_eq!(["r", "s"].map(|it| identity.initial_members(it)), [vec![1], vec![]]);
 
         let sample = format!(r#"{{"format":1,"cluster":7,"members":{{"5":{MEMBER}}}}}"#);
         let of_another_cluster = sample.replace(":7,", ":8,");

@@ -284,6 +284,11 @@ impl IdentityFile {
         self.stored.lock().expect("no holder panics").founding.clone()
     }
 
+    /// The cluster's id, without a copy of the bootstrap record.
+    pub fn cluster(&self) -> Option<u64> {
+        Some(self.stored.lock().expect("no holder panics").founding.as_ref()?.cluster)
+    }
+
     /// Stores the bootstrap record. Storing it again for the same cluster has no effect.
     ///
     /// # Errors

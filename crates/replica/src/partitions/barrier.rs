@@ -54,7 +54,7 @@ impl Barrier {
         if group.spans_regions() {
             rt::spawn(overlapping_rounds(group.clone(), waiting, true));
         } else {
-            rt::spawn(rounds(group.clone(), waiting, Arc::clone(&alone_in)));
+            group.tasks().spawn(Box::pin(rounds(group.clone(), waiting, Arc::clone(&alone_in))));
         }
         Barrier { queue, group, alone_in }
     }

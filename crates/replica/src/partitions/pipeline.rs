@@ -35,6 +35,7 @@ use futures_util::stream::FuturesOrdered;
 use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
+use meridian_raft::network::Deferral;
 use meridian_raft::{Group, Proposal, ProposeError, Proposed};
 use meridian_runtime as rt;
 use queue::Queue;
@@ -84,7 +85,7 @@ pub struct PipelineOptions {
 /// Starts a pipeline; it ends when the queue's senders are gone.
 pub fn start(options: PipelineOptions) -> mpsc::Sender<Work> {
     let (queue, work) = mpsc::channel(QUEUE_MAX);
-    rt::spawn(Pipeline::new(options, work).run());
+    options.group.tasks().clone().spawn(Box::pin(Pipeline::new(options, work).run()));
     queue
 }
 
@@ -256,7 +257,7 @@ impl Pipeline {
 
     fn lose(&mut self) {
         self.state = State::Following;
-        self.options.group.defer_commit_notices(false);
+        self.options.group.defer_commit_notices(Deferral::None);
         self.unparked = None;
         self.batching = BatchingDelay::default();
         self.settled.send_replace(Settled::default());
@@ -380,16 +381,22 @@ impl Pipeline {
         settings.apply_to(&mut self.options.evaluator, &self.options.rpo_gate);
     }
 
+    fn commit_deferral(&self) -> Deferral {
+        match (self.options.feature_level)() {
+            // The children of a split have no quorum until the followers have applied the seal.
+            _ if self.options.evaluator.marks().seal.is_some() => Deferral::None,
+            level if level.allows(Feature::HeartbeatCommits) => Deferral::Heartbeat,
+            level if level.allows(Feature::DeferredCommitNotices) => Deferral::Timer,
+            _ => Deferral::None,
+        }
+    }
+
     async fn seal(&mut self) {
         let State::Leading { term } = self.state else { return };
         let Some(sealed) = self.options.evaluator.seal(self.options.clock.now_ms()) else { return };
         let answers = std::mem::take(&mut self.answers);
         let (incarnation, sequence) = (self.incarnation, sealed.sequence);
-        // The children of a split have no quorum until the followers have applied the seal.
-        self.options.group.defer_commit_notices(
-            self.options.evaluator.marks().seal.is_none()
-                && (self.options.feature_level)().allows(Feature::DeferredCommitNotices),
-        );
+        self.options.group.defer_commit_notices(self.commit_deferral());
         let proposed = self.options.group.propose_in_term(term, Bytes::from(sealed.command)).await;
         self.in_flight.push_back(Box::pin(async move {
             let result = match proposed {

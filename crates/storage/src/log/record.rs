@@ -62,6 +62,18 @@ pub enum LogRecord {
     Forget { group: u64 },
 }
 
+impl LogRecord {
+    pub fn group(&self) -> u64 {
+        let (LogRecord::Entry { group, .. }
+        | LogRecord::Vote { group, .. }
+        | LogRecord::Committed { group, .. }
+        | LogRecord::Truncate { group, .. }
+        | LogRecord::Purge { group, .. }
+        | LogRecord::Forget { group }) = self;
+        *group
+    }
+}
+
 /// Where a record is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
