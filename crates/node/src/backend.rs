@@ -490,17 +490,13 @@ impl Backend for Node {
         };
         // The caller notices that the work was not run.
         let Some(_held) = rt::long_work::hold(bytes) else { return };
-        let _permit = match kind {
-            // Pages that have been read take turns with all waiting reads, so they do not accumulate in memory.
-            LongWork::EncodePage(_) => {
-                match self.hosting.admission.admit(Class::Scan, NO_TABLE, 1).await {
-                    Ok(permit) => Some(permit),
-                    Err(_) => return rt::long_work::count_refusal(),
-                }
-            }
-            LongWork::Parse | LongWork::EncodeItems(_) => None,
-        };
-        rt::long_work::run(work).await;
+        let LongWork::EncodePage(_) = kind else { return rt::long_work::run(work).await };
+        // Pages that have been read take turns with all waiting reads, so they do not accumulate in memory.
+        let admission = &self.hosting.admission;
+        match admission.admit(Class::Scan, NO_TABLE, 1).await {
+            Ok(_permit) => rt::long_work::run_at(admission.scan_priority(), || work).await,
+            Err(_) => rt::long_work::count_refusal(),
+        }
     }
 
     fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {

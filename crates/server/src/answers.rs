@@ -80,7 +80,7 @@ pub async fn read_body(
     if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await {
         return read;
     }
-    tokio::time::timeout(time, reading).await.unwrap_or(Err(BodyError::Slow))
+    Box::pin(tokio::time::timeout(time, reading)).await.unwrap_or(Err(BodyError::Slow))
 }
 
 async fn collect_body(

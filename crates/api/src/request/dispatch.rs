@@ -10,7 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use meridian_wire::{ApiError, Operation, read_request};
+use meridian_base::boxed;
+use meridian_wire::{ApiError, Fields, Operation, read_request};
 
 use crate::access::Sender;
 use crate::backend::Backend;
@@ -29,13 +30,14 @@ pub async fn handle(
     body: &[u8],
     mut resources: Option<&mut BTreeSet<String>>,
 ) -> Result<Vec<u8>, ApiError> {
-    let mut has_caught_up = Operation::from_target(target).is_some_and(reads_catalog);
+    let operation = Operation::from_target(target).ok_or(ApiError::UnknownOperation)?;
+    let mut has_caught_up = reads_catalog(operation);
     if has_caught_up && backend.out_of_service().is_none() {
         // Without a quorum, the node responds from its own state.
         let _ = backend.catch_up().await;
     }
     loop {
-        let result = attempt(backend, context, sender, target, body, resources.take()).await;
+        let result = attempt(backend, context, sender, operation, body, resources.take()).await;
         let is_doubtful = !has_caught_up && result.as_ref().is_err_and(may_be_stale);
         if !is_doubtful || backend.catch_up().await.is_err() {
             return result;
@@ -69,11 +71,10 @@ async fn attempt(
     backend: &dyn Backend,
     context: &RequestContext,
     sender: Option<&Sender>,
-    target: &str,
+    operation: Operation,
     body: &[u8],
     resources: Option<&mut BTreeSet<String>>,
 ) -> Result<Vec<u8>, ApiError> {
-    let operation = Operation::from_target(target).ok_or(ApiError::UnknownOperation)?;
     if let Some(why) = backend.out_of_service() {
         return Err(ApiError::ServiceUnavailable(why));
     }
@@ -91,6 +92,22 @@ async fn attempt(
     if backend.lacks_policies() {
         subjects::check_policies_known(backend, context, operation, &fields)?;
     }
+    // Every request initializes and copies this future, so only the most frequent operations are part of it.
+    match operation {
+        Operation::GetItem => ops::get_item::run(backend, fields).await,
+        Operation::PutItem => ops::put_item::run(backend, fields).await,
+        _ => run(backend, context, sender, operation, fields).await,
+    }
+}
+
+#[boxed]
+async fn run(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    sender: Option<&Sender>,
+    operation: Operation,
+    fields: Fields,
+) -> Result<Vec<u8>, ApiError> {
     match operation {
         Operation::BatchExecuteStatement => {
             ops::batch_execute_statement::run(backend, fields).await

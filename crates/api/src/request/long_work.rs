@@ -16,7 +16,11 @@ pub async fn parse<T: Send>(
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
     // The listener has already charged the body to its memory limit.
-    if is_long_work(0, bytes) { run(backend, LongWork::Parse, work).await } else { work() }
+    if is_long_work(0, bytes) {
+        Box::pin(run(backend, LongWork::Parse, work)).await
+    } else {
+        work()
+    }
 }
 
 /// Decodes or encodes items that were read. It may refuse, so it must not follow a write.
@@ -44,7 +48,7 @@ async fn encode_as<T: Send>(
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
     if items > 0 && is_long_work(items, bytes) {
-        run(backend, kind(bytes), work).await
+        Box::pin(run(backend, kind(bytes), work)).await
     } else {
         work()
     }

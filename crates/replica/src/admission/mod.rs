@@ -23,6 +23,7 @@ use meridian_api::timing;
 use meridian_base::TableId;
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
+use meridian_runtime::long_work::Priority;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -211,6 +212,11 @@ impl Admission {
             rt::intercept(rt::Point::Progress(worker)).await;
             self.admit(Class::Background, table, 1).await.expect("background work is never refused")
         }
+    }
+
+    /// The priority of the threads that read and encode large pages.
+    pub fn scan_priority(&self) -> Priority {
+        if self.state().has_clients(rt::now()) { Priority::Low } else { Priority::Normal }
     }
 
     /// How much of `largest` a chunk of background work may be, if point requests would have to wait for it.

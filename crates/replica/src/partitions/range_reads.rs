@@ -44,7 +44,10 @@ impl RangeReads {
         request: &PageRequest,
     ) -> Result<Page, Refused> {
         let short = || read::short_page(open()?.as_ref(), spec, request).map_err(broken);
-        let long = || read::page(open()?.as_ref(), spec, request).map_err(broken);
+        let long = || {
+            let view = open();
+            move || read::page(view?.as_ref(), spec, request).map_err(broken)
+        };
         self.read((admission, spec.table), short, long).await
     }
 
@@ -65,15 +68,16 @@ impl RangeReads {
             let page = read(limit.min(SHORT_WORK_ITEMS_MAX), SHORT_WORK_BYTES_MAX)?;
             Ok((page.upto >= end || page.records.len() == limit).then_some(page.records))
         };
-        self.read((admission, spec.table), short, || Ok(read(limit, STREAM_BYTES_MAX)?.records))
-            .await
+        let long = || || Ok(read(limit, STREAM_BYTES_MAX)?.records);
+        self.read((admission, spec.table), short, long).await
     }
 
-    async fn read<T>(
+    /// `long` does what needs locks that writes share, and returns the rest of the read.
+    async fn read<T: Send, L: FnOnce() -> Result<T, Refused> + Send>(
         &self,
         (admission, table): (&Admission, TableId),
         short: impl FnOnce() -> Result<Option<T>, Refused>,
-        long: impl FnOnce() -> Result<T, Refused>,
+        long: impl FnOnce() -> L,
     ) -> Result<T, Refused> {
         let was_slow = self.is_slow.load(Ordering::Relaxed);
         let timed = || {
@@ -94,7 +98,13 @@ impl RangeReads {
             let permit = admission.admit(Class::Scan, table, 1).await;
             metrics::histogram!("meridian_long_read_wait_seconds").record(began.elapsed());
             let _permit = permit.inspect_err(|_| rt::long_work::count_refusal())?;
-            rt::long_work::run(|| time_read(long).0).await
+            let prepare = || {
+                let (read, began) = (long(), rt::now());
+                move || (read(), began)
+            };
+            let (result, began) = rt::long_work::run_at(admission.scan_priority(), prepare).await;
+            timing::add(|phases| phases.disk += began.elapsed());
+            result
         })
         .await
     }
@@ -125,13 +135,13 @@ mod tests {
         let on_worker = rt::spawn(async {
             let (reads, admission) = (RangeReads::default(), Admission::default());
             let of = (&admission, TableId(1));
-            reads.read(of, || Ok(None), await_other_task).await?;
+            reads.read(of, || Ok(None), || await_other_task).await?;
             let slow = || {
                 std::thread::sleep(2 * SHORT_READ_MAX);
                 Ok(Some(()))
             };
-            reads.read(of, slow, || Err(Refused::Unknown)).await?;
-            reads.read(of, || await_other_task().map(Some), || Err(Refused::Unknown)).await
+            reads.read(of, slow, || || Err(Refused::Unknown)).await?;
+            reads.read(of, || await_other_task().map(Some), || || Err(Refused::Unknown)).await
         });
         assert_eq!(on_worker.await.unwrap(), Ok(()));
     }

@@ -308,7 +308,9 @@ impl DynamoEdge {
         let claim = self.signatures.as_ref().map(|known| known.claim(head, protocol.service()));
         let claim = match claim.transpose() {
             Ok(claim) => claim,
-            Err(refused) => return Err(Unheard::Signature(refused, forget_body(body).await)),
+            Err(refused) => {
+                return Err(Unheard::Signature(refused, Box::pin(forget_body(body)).await));
+            }
         };
         let mut share = self.memory.begin((!standing.is_known()).then_some(origin.address));
         let take = |bytes| share.grow(bytes);
@@ -402,7 +404,7 @@ impl DynamoEdge {
         let is_api_call = head.method == Method::POST || sts::is_request(&head);
         let mut response = match head.method {
             _ if is_api_call => self.operation(&head, body, origin, standing, &id).await,
-            Method::GET | Method::HEAD => self.get(&head).await,
+            Method::GET | Method::HEAD => Box::pin(self.get(&head)).await,
             Method::OPTIONS => preflight(&head.headers),
             _ => unknown_operation(),
         };

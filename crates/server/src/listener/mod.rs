@@ -401,31 +401,35 @@ async fn serve_connection<S>(
     let mut ticks = tokio::time::interval(watch.period());
     ticks.tick().await;
     loop {
-        tokio::select! {
+        let event = seldom(async {
+            tokio::select! {
+                _ = ticks.tick() => None,
+                changed = stage.changed() => {
+                    Some(if changed.is_ok() { *stage.borrow_and_update() } else { Stage::Dropping })
+                }
+            }
+        });
+        let next_stage = tokio::select! {
+            biased;
             ended = &mut connection => {
                 if let Err(error) = ended {
                     tracing::debug!(%remote, %error, "a client connection failed");
                 }
                 break;
             }
-            _ = seldom(ticks.tick()) => match watch.check() {
+            next_stage = event => next_stage,
+        };
+        match next_stage {
+            None => match watch.check() {
                 Verdict::Fine => {}
                 Verdict::Idle => connection.finish(),
-                Verdict::Stuck(reason) => {
-                    slow(remote, reason);
-                    break;
-                }
+                Verdict::Stuck(reason) => break slow(remote, reason),
             },
-            changed = seldom(stage.changed()) => {
-                let now = if changed.is_ok() { *stage.borrow_and_update() } else { Stage::Dropping };
-                match now {
-                    // HTTP/2 has a message for it, after which no request is lost either.
-                    Stage::Ending if speaks_http2 => connection.finish(),
-                    Stage::Serving | Stage::Ending | Stage::Closed => {}
-                    Stage::Finishing => connection.finish(),
-                    Stage::Dropping => break,
-                }
-            }
+            // HTTP/2 has a message for it, after which no request is lost either.
+            Some(Stage::Ending) if speaks_http2 => connection.finish(),
+            Some(Stage::Serving | Stage::Ending | Stage::Closed) => {}
+            Some(Stage::Finishing) => connection.finish(),
+            Some(Stage::Dropping) => break,
         }
     }
 }
