@@ -80,7 +80,7 @@ impl Deref for Upgrade {
 /// Completes interrupted finalizations. Runs until the node stops.
 pub async fn resume(upgrade: Arc<Upgrade>) {
     loop {
-        rt::sleep(RESUME_INTERVAL).await;
+        rt::tick(RESUME_INTERVAL).await;
         upgrade.resume_finalization().await;
     }
 }

@@ -27,12 +27,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between checks of the local wall clock, and the delay before the first comparison.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between attempts at the first comparison.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checks of the local wall clock.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between comparisons while the wall clock does not jump.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The same during [`STARTUP_TIMEOUT`], while the result is [disputed](is_disputed).
-const INTERVAL_DISPUTED: Duration = Duration::from_millis(200);
+const INTERVAL_DISPUTED: Duration = Duration::from_millis(100);
 /// How long a node may take to tell its time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that is started waits for others to compare with.
@@ -213,8 +215,8 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> Outcome {
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>, hold: ClockHold) {
     // Before, it has no group to lead and nobody to compare with.
-    while node.identity_file.founding().is_none() {
-        rt::sleep(POLL_INTERVAL).await;
+    while node.identity_file.cluster().is_none() {
+        rt::sleep(STARTUP_POLL_INTERVAL).await;
     }
     let began = rt::now();
     let mut outcome = compare(&node, &hold).await;
@@ -226,12 +228,12 @@ pub async fn watch(node: Arc<NodeContext>, hold: ClockHold) {
             node.clock.note(false);
             break;
         }
-        rt::sleep(POLL_INTERVAL).await;
+        rt::sleep(STARTUP_POLL_INTERVAL).await;
         outcome = compare(&node, &hold).await;
     }
     let (mut at, mut seen_ms) = (rt::now(), node.clock.wall_ahead_ms());
     loop {
-        rt::sleep(POLL_INTERVAL).await;
+        rt::tick(POLL_INTERVAL).await;
         let moved = node.clock.wall_ahead_ms().abs_diff(seen_ms) > CLOCK_APART_MS_MAX;
         let is_urgent = outcome != Outcome::Agreed && began.elapsed() < STARTUP_TIMEOUT;
         let interval = if is_urgent { INTERVAL_DISPUTED } else { INTERVAL };

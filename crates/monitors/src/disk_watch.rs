@@ -62,7 +62,7 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
                 reclaim_at = rt::now() + RECLAIM_INTERVAL;
             }
         }
-        rt::sleep(POLL_INTERVAL).await;
+        rt::tick(POLL_INTERVAL).await;
     }
 }
 

@@ -26,6 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS);
+/// By how much a period may be shorter, until the samples are on the shared tick.
+const ALIGNMENT_STEP: Duration = Duration::from_millis(5);
 /// A log that has not synced for this long is probed at the next sample, which makes about two probes a second.
 const PROBE_AFTER: Duration = Duration::from_millis(300);
 /// A slower sync is followed by a probe at once, so that it does not count for longer than it took.
@@ -46,7 +48,9 @@ pub async fn watch(node: Arc<NodeContext>) {
     };
     loop {
         let began = rt::now();
-        rt::sleep(INTERVAL).await;
+        // The judge derives the timer's delay from the period, so a late sample must not shorten the next one much.
+        let earliest = began + INTERVAL - ALIGNMENT_STEP;
+        rt::sleep_until(rt::next_tick(INTERVAL, Duration::ZERO).max(earliest)).await;
         monitor.sample(began.elapsed());
     }
 }

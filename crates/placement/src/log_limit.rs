@@ -37,7 +37,7 @@ pub async fn watch(node: Arc<NodeContext>) {
             held_bytes = trim_log(&node, BYTES_KEPT).await;
         }
         metrics::gauge!("meridian_log_bytes").set(held_bytes as f64);
-        rt::sleep(POLL_INTERVAL).await;
+        rt::tick(POLL_INTERVAL).await;
     }
 }
 

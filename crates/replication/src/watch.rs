@@ -112,7 +112,7 @@ async fn listen(node: Arc<Replication>) {
     let mut listens_since = ListeningSince::new();
     loop {
         let began = rt::now();
-        rt::sleep(LISTEN_INTERVAL).await;
+        rt::tick(LISTEN_INTERVAL).await;
         if began.elapsed() > LISTEN_INTERVAL + LATE {
             listens_since.clear();
         }

@@ -115,7 +115,7 @@ impl Membership {
 
     /// The rest of an earlier attempt, for those of its nodes that are still `members`.
     async fn resume(&self, founding: Bootstrap, members: Members) -> Result<Attempt, AdminError> {
-        let own = self.identity_file.founding().map(|founding| founding.cluster);
+        let own = self.identity_file.cluster();
         if founding.joined {
             return Err(already_founded(&founding, &[]));
         }

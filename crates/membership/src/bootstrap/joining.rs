@@ -49,7 +49,7 @@ impl Membership {
         let _idle = idle.map_err(|_| "another `cluster init` is running on this node")?;
         let directory = founding.directories.get(&self.id().0).filter(|_| founding.founds_region);
         if directory.is_some_and(|it| *it != self.guard.starts.directory())
-            && self.identity_file.founding().is_none()
+            && self.identity_file.cluster().is_none()
         {
             return Err("another data directory was chosen to bootstrap the region".to_owned());
         }

@@ -108,7 +108,7 @@ pub fn hear(
     cluster: Option<u64>,
     said: impl IntoIterator<Item = (u64, String)>,
 ) {
-    let own = node.identity_file.founding().map(|founding| founding.cluster);
+    let own = node.identity_file.cluster();
     if own.is_none() || cluster != own {
         return;
     }

@@ -88,7 +88,7 @@ pub async fn region_peers(
     tag: u64,
     timeout: Duration,
 ) -> Result<Vec<String>, Duplicate> {
-    let Some(cluster) = identity.founding().map(|founding| founding.cluster) else {
+    let Some(cluster) = identity.cluster() else {
         return Ok(Vec::new());
     };
     let addresses = |members: &Members, is_near: bool| -> Vec<String> {
@@ -149,7 +149,7 @@ pub async fn region_peers(
 /// own region has to know of it, and seeds may be in any.
 pub async fn announce(node: Arc<NodeContext>) {
     let own = node.founder();
-    while node.identity_file.founding().is_none() {
+    while node.identity_file.cluster().is_none() {
         let seeds = Seeds::resolve(&node.options).await.others();
         let hellos =
             seeds.iter().map(|seed| record::hello(&node.peers, seed, node.id(), &own, None));

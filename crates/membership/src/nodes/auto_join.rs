@@ -48,7 +48,7 @@ struct Vacancy {
 /// Runs until the node belongs to a cluster.
 pub async fn run(node: Arc<Membership>) {
     let (mut vacancy, mut backoff) = (None, Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
-    while node.identity_file.founding().is_none() {
+    while node.identity_file.cluster().is_none() {
         if let Err(why) = attempt(&node, &mut vacancy).await {
             let mut obstacle = node.join_obstacle.lock().expect("no holder panics");
             if obstacle.as_ref() != Some(&why) {
@@ -70,7 +70,7 @@ async fn attempt(node: &Arc<Membership>, vacancy: &mut Option<Vacancy>) -> Resul
     let members = find_members(node).await?;
     let has_log = !node.log.known().is_empty();
     // `cluster init` may have reached the node in the meantime. It stores the cluster before the first log entry.
-    if node.identity_file.founding().is_some() {
+    if node.identity_file.cluster().is_some() {
         return Ok(());
     }
     if has_log {

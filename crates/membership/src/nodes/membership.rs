@@ -62,7 +62,7 @@ impl Membership {
             return None;
         }
         let id = self.id();
-        Some(if self.identity_file.founding().is_none() {
+        Some(if self.identity_file.cluster().is_none() {
             let obstacle = self.join_obstacle.lock().expect("no holder panics").clone();
             let why = obstacle.unwrap_or_else(|| {
                 format!("run `meridian admin cluster init`, or `meridian admin node add {id}`")

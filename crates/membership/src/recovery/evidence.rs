@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub fn must_be_complete(identity: &IdentityFile, starts: &StartCounter) -> bool {
     starts.own().is_some()
         && identity.log_made()
-        && identity.founding().is_some()
+        && identity.cluster().is_some()
         && identity.loss().is_none()
 }
 

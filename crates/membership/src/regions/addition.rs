@@ -353,7 +353,7 @@ impl RegionOperations {
             });
         }
         let of_region = callers.iter().filter(|(_, one)| one.region == region);
-        let cluster = self.identity_file.founding().map(|founded| founded.cluster);
+        let cluster = self.identity_file.cluster();
         let asked = of_region.map(|(id, one)| async {
             let (addr, own) = (&one.addresses.peer, self.founder());
             let heard = record::hello(&self.peers, addr, self.id(), &own, cluster).await;

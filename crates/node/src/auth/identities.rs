@@ -47,7 +47,7 @@ pub async fn maintain(node: Arc<Authentication>) {
             node.rewrap_identity_key(&state).await;
             node.confirm_identities().await;
         }
-        rt::sleep(POLL_INTERVAL).await;
+        rt::tick(POLL_INTERVAL).await;
     }
 }
 

@@ -69,9 +69,9 @@ impl Readiness {
         if let Some(why) = self.membership.excluded() {
             return Err(why);
         }
-        let Some(founded) = self.identity_file.founding() else {
+        if self.identity_file.cluster().is_none() {
             return Err(self.membership.not_joined().unwrap_or_default());
-        };
+        }
         let region = self.hosting.group(GroupId::Region).ok_or("the region group is not open")?;
         if !self.has_recent_leader(&region) {
             return Err("the region group has no leader".into());
@@ -81,11 +81,8 @@ impl Readiness {
         if !state.nodes().contains_key(&self.id()) {
             return Err("the region does not know the node yet".into());
         }
-        let members = self.identity_file.members();
-        let mut own = members.iter().filter(|(id, member)| {
-            member.region == self.options.region && founded.nodes.contains_key(id)
-        });
-        if own.any(|(id, _)| !state.nodes().contains_key(&NodeId(*id))) {
+        let initial = self.identity_file.initial_members(&self.options.region);
+        if initial.into_iter().any(|id| !state.nodes().contains_key(&NodeId(id))) {
             return Err("the region does not know all its initial members yet".into());
         }
         if let Some(why) = self.membership.not_joined().or_else(|| self.unconfirmed_tables()) {

@@ -67,7 +67,7 @@ pub async fn run(node: Arc<Splits>) {
                     continue;
                 }
             }
-            () = rt::sleep_until(check_at) => check_at = rt::now() + INTERVAL,
+            () = rt::sleep_until(check_at) => check_at = rt::next_tick(INTERVAL, INTERVAL / 2),
         }
         not_before.retain(|_, at| *at > rt::now());
         let (state, now_ms) = (node.control.region_state(), node.options.clock.now_ms());

@@ -127,7 +127,7 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
         wrong_clock,
         room_bytes: node.disk_space.room_bytes(),
         trimmed_streams,
-        has_no_cluster: node.identity_file.founding().is_none(),
+        has_no_cluster: node.identity_file.cluster().is_none(),
         archive_failure: (*scope == Scope::All).then(|| archive_failure(node)).flatten(),
         is_intact: node.feature_level().allows(Feature::IntactEngines) && is_intact(node),
     }
