@@ -21,4 +21,6 @@ pub use record::coverage::Coverage;
 pub use record::event::Event;
 
 #[cfg(test)]
+mod budget_tests;
+#[cfg(test)]
 mod tests;

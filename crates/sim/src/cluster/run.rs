@@ -41,7 +41,7 @@ const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SHARD_INTERVAL_MS: u64 = 15_000;
 /// Unoptimized futures of a node need more than a thread's default.
-const STACK_BYTES: usize = 32 << 20;
+pub(super) const STACK_BYTES: usize = 32 << 20;
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {

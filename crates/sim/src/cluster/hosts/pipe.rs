@@ -23,6 +23,8 @@ pub struct Link {
     latency_ms: u64,
     /// The greatest extra delay of a message, which faults raise.
     pub jitter_ms: AtomicU64,
+    /// The messages that were sent over it.
+    pub messages: AtomicU64,
     /// The number of faults that cut it.
     cuts: AtomicU64,
     pipes: Mutex<Vec<Weak<Pipe>>>,
@@ -30,7 +32,8 @@ pub struct Link {
 
 impl Link {
     pub fn new(latency_ms: u64) -> Link {
-        Link { latency_ms, jitter_ms: 1.into(), cuts: 0.into(), pipes: Mutex::default() }
+        let (messages, cuts, pipes) = Default::default();
+        Link { latency_ms, jitter_ms: 1.into(), messages, cuts, pipes }
     }
 
     pub fn delay(&self) -> Duration {
@@ -116,6 +119,7 @@ impl Pipe {
             return;
         }
         buffer.is_closed = message.is_none();
+        self.link.messages.fetch_add(1, Relaxed);
         // Destructors run in an order that the seed does not decide, so closing draws no number.
         let delay = match &message {
             Some(bytes) => {

@@ -115,6 +115,29 @@ impl Plan {
         plan
     }
 
+    /// Three regions of three nodes with read leases and the default limits, and without tables or faults.
+    #[cfg(test)]
+    pub(super) fn quiet(partitions: u32) -> Plan {
+        let has_leases = |plan: &Plan| (1..=3).all(|node| plan.has_read_leases(NodeId(node)));
+        Plan {
+            nodes: vec![3; 3],
+            home: 0,
+            partitions,
+            far_ms: 1,
+            memtable_bytes: 16 << 20,
+            segment_bytes: 16 << 20,
+            auto_join: false,
+            auto_fail_ms: None,
+            splits: SplitLimits::default(),
+            rpo_limit: None,
+            strong: None,
+            feature_level: FeatureLevel::LATEST,
+            setting: BTreeSet::new(),
+            steps: Vec::new(),
+            ..(0..).map(Plan::of).find(has_leases).expect("most nodes have read leases")
+        }
+    }
+
     fn draw_tables(&mut self, mut dice: Dice) {
         let tickets = |it: &'static Workload| std::iter::repeat_n(it, it.weight);
         let possible = WORKLOADS.iter().filter(|it| self.chance(it.event, 1) > 0);
