@@ -8,9 +8,11 @@
 #   tests/bench/run.sh --secured PROGRAM
 # Throughput with 4 and 256 partitions, and CPU time at a moderate rate. A program can also be `etcd`:
 #   tests/bench/run.sh --cluster PROGRAM [OTHER_PROGRAM ...]
-# `--cluster-once` runs one round instead of three.
+# `--cluster-once` runs one round instead of three. With `h2load`, etcd is also measured over gRPC.
+# Throughput before and after 256 partitions are split into 2,048:
+#   tests/bench/run.sh --split PROGRAM [OTHER_PROGRAM ...]
 set -euo pipefail
-[ $# -gt 0 ] || { sed -n '2,11s/^# //p' "$0"; exit 2; }
+[ $# -gt 0 ] || { sed -n '2,13s/^# //p' "$0"; exit 2; }
 if [ "$1" = --secured ]; then exec python3 "$(dirname "$0")/secured.py" "$2"; fi
 manifest="$(dirname "$0")/Cargo.toml"
 cargo build --release --quiet --manifest-path "$manifest"

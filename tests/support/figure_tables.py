@@ -66,6 +66,8 @@ def throughput(meridian: Samples, etcd: Samples) -> str:
     rows = [[case, *cells(meridian, case)] for case in cases]
     if etcd:
         rows.append(["etcd, at the members", *cells(etcd, "256 partitions, at the nodes")])
+    if "puts/s, over gRPC" in etcd:
+        rows.append(["etcd over gRPC, one key", *cells(etcd, "over gRPC")])
     return table(["case", *rates], rows)
 
 

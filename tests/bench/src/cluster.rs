@@ -3,11 +3,12 @@
 use crate::client::{Client, load, paced, post, request};
 use crate::server::Server;
 use crate::{ITEMS, create_table, fill, get, median, put};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const CONNECTIONS: usize = 128;
@@ -37,6 +38,35 @@ fn cost(server: &Server, make: Make) -> Result<f64> {
     Ok((server.processor_time()? - before).as_secs_f64() * 1e6 / requests as f64)
 }
 
+/// What the nodes do for 100 puts through the router.
+fn work_per_put(server: &Server, rows: &mut Rows) -> Result<()> {
+    let counts = || -> Result<[f64; 2]> {
+        let calls = server.metric(&["meridian_transport_messages_total", "\"sent\"", "\"raft\""])?;
+        Ok([calls, server.metric(&["meridian_log_sync_seconds_count"])?])
+    };
+    let before = counts()?;
+    let puts = load(&[server.router()?], CONNECTIONS, WARM_UP, put)?.requests as f64;
+    for ((name, after), before) in ["Raft calls", "syncs"].into_iter().zip(counts()?).zip(before) {
+        rows.push((format!("{name} for 100 puts, 256 partitions"), (after - before) * 100.0 / puts));
+    }
+    Ok(())
+}
+
+/// The rate of one table before and after its 256 partitions are split three times.
+fn split(program: &Path) -> Result<Rows> {
+    let server = Server::playground(program, 3, "--regions a --partitions 256")?;
+    fill(&server)?;
+    let mut rows = Rows::new();
+    for (partitions, splits) in [(256, 0), (2048, 3)] {
+        (0..splits).try_for_each(|_| server.admin(program, "partition split items"))?;
+        // This wakes the partitions that have fallen asleep, and the router learns their leaders.
+        throughput(&[server.router()?], put)?;
+        let row = format!("puts/s, {partitions} partitions, at the router");
+        rows.push((row, throughput(&[server.router()?], put)?));
+    }
+    Ok(rows)
+}
+
 fn three_nodes(program: &Path, partitions: u32, rows: &mut Rows) -> Result<()> {
     let server = Server::playground(program, 3, &format!("--regions a --partitions {partitions}"))?;
     fill(&server)?;
@@ -47,6 +77,9 @@ fn three_nodes(program: &Path, partitions: u32, rows: &mut Rows) -> Result<()> {
         {
             let row = format!("{name}/s, {partitions} partitions, {path}");
             rows.push((row, throughput(addresses, make)?));
+        }
+        if partitions == 256 && name == "puts" {
+            work_per_put(&server, rows)?;
         }
         if partitions == 4 {
             rows.push((format!("µs of CPU time, {MODERATE_RATE} {name}/s"), cost(&server, make)?));
@@ -85,6 +118,30 @@ fn nine_nodes(program: &Path, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
+/// Calls etcd's gRPC interface for one key with `h2load`, and returns the requests per second.
+fn over_grpc(server: &Server, method: &str, message: &[u8]) -> Result<f64> {
+    let body = tempfile::NamedTempFile::new()?;
+    std::fs::write(&body, [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), message].concat())?;
+    let start = |address: &SocketAddr| {
+        let connections = CONNECTIONS.div_ceil(server.addresses.len());
+        let options = format!(
+            "-c{connections} -D{} --warm-up-time={} -Hcontent-type:application/grpc -Hte:trailers",
+            MEASURED.as_secs(),
+            WARM_UP.as_secs()
+        );
+        let mut command = Command::new("h2load");
+        command.args(options.split(' ')).arg("-d").arg(body.path()).stdout(Stdio::piped());
+        command.arg(format!("http://{address}/etcdserverpb.KV/{method}")).spawn()
+    };
+    let mut requests = 0.0;
+    for client in server.addresses.iter().map(start).collect::<Result<Vec<_>, _>>()? {
+        let report = String::from_utf8(client.wait_with_output()?.stdout)?;
+        let succeeded = report.split_once(" succeeded").and_then(|(it, _)| it.rsplit(' ').next());
+        requests += succeeded.context(report.clone())?.parse::<f64>()?;
+    }
+    Ok(requests / MEASURED.as_secs_f64())
+}
+
 /// The gateway expects Base64, which any run of four digits is.
 fn etcd(program: &Path, rows: &mut Rows) -> Result<()> {
     let server = Server::etcd(program)?;
@@ -95,6 +152,15 @@ fn etcd(program: &Path, rows: &mut Rows) -> Result<()> {
         let row = format!("{name}/s, 256 partitions, at the nodes");
         rows.push((row, throughput(&server.addresses, make)?));
     }
+    if Command::new("h2load").arg("--version").output().is_err() {
+        eprintln!("etcd is not measured over gRPC, which requires h2load");
+        return Ok(());
+    }
+    // Field 1 is the key, and field 2 of a put is its value.
+    let (key, value) = (b"\x0a\x03key", [&b"\x12\x64"[..], &[b'x'; 100]].concat());
+    let puts = over_grpc(&server, "Put", &[&key[..], &value].concat())?;
+    rows.push(("puts/s, over gRPC".to_owned(), puts));
+    rows.push(("strong gets/s, over gRPC".to_owned(), over_grpc(&server, "Range", key)?));
     Ok(())
 }
 
@@ -110,8 +176,16 @@ fn measure(program: &Path) -> Result<Rows> {
     Ok(rows)
 }
 
-/// Measures the programs in turn, and prints the medians.
 pub fn run(programs: &[PathBuf], rounds: usize) -> Result<()> {
+    compare(programs, rounds, measure)
+}
+
+pub fn run_split(programs: &[PathBuf], rounds: usize) -> Result<()> {
+    compare(programs, rounds, split)
+}
+
+/// Measures the programs in turn, and prints the medians.
+fn compare(programs: &[PathBuf], rounds: usize, measure: fn(&Path) -> Result<Rows>) -> Result<()> {
     let mut figures = BTreeMap::<String, Vec<Vec<f64>>>::new();
     for round in 1..=rounds {
         for (column, program) in programs.iter().enumerate() {

@@ -225,6 +225,7 @@ fn main() -> Result<()> {
     match arguments.first().map(String::as_str) {
         Some("--cluster") => return cluster::run(&programs[1..], ROUNDS),
         Some("--cluster-once") => return cluster::run(&programs[1..], 1),
+        Some("--split") => return cluster::run_split(&programs[1..], ROUNDS),
         _ => {}
     }
     let mut columns = vec!["bare server".to_owned()];

@@ -1,7 +1,7 @@
 //! The servers that are measured.
 
 use crate::client::{Client, post, request};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -121,12 +121,37 @@ impl Server {
         Ok(self)
     }
 
+    fn cluster(&self) -> Result<serde_json::Value> {
+        Ok(serde_json::from_slice(&std::fs::read(self.folder("data/cluster.json"))?)?)
+    }
+
     /// The router of a playground.
     pub fn router(&self) -> Result<SocketAddr> {
-        let cluster = std::fs::read(self.folder("data/cluster.json"))?;
-        let cluster: serde_json::Value = serde_json::from_slice(&cluster)?;
-        let url = cluster["router"].as_str().context("no router")?;
-        Ok(url.trim_start_matches("http://").trim_end_matches('/').parse()?)
+        address_in(&self.cluster()?["router"])
+    }
+
+    /// Runs an admin command on a playground.
+    pub fn admin(&self, program: &Path, words: &str) -> Result<()> {
+        let mut command = Command::new(program);
+        command.args(["admin", "--cluster", &self.folder("data/cluster.json")]);
+        let output = command.args(words.split(' ')).output()?;
+        ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
+    /// The sum of the series that contain all these words, over the nodes of a playground's first region.
+    pub fn metric(&self, words: &[&str]) -> Result<f64> {
+        let mut sum = 0.0;
+        for node in self.cluster()?["regions"][0]["nodes"].as_array().context("no nodes")? {
+            let mut client = Client::connect(address_in(&node["admin"])?)?;
+            let page = client.call(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n")?;
+            for line in str::from_utf8(page)?.lines() {
+                if !line.starts_with('#') && words.iter().all(|word| line.contains(word)) {
+                    sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
+                }
+            }
+        }
+        Ok(sum)
     }
 
     /// Processor time of the first process, or of its children if it has any.
@@ -142,6 +167,11 @@ impl Server {
         }
         children.split_whitespace().map(time_of).sum()
     }
+}
+
+fn address_in(url: &serde_json::Value) -> Result<SocketAddr> {
+    let url = url.as_str().context("the cluster file lacks an address")?;
+    Ok(url.trim_start_matches("http://").trim_end_matches('/').parse()?)
 }
 
 fn list_tables() -> Vec<u8> {
