@@ -203,8 +203,11 @@ impl Cluster {
 
     /// Waits until a region shows a value under a key.
     pub async fn shows(&self, region: usize, key: &str, value: &str) {
-        let what = format!("region {region} shows {key}={value}");
-        eventually(&what, async || self.get(region, key).await.as_deref() == Some(value)).await;
+        answered(async || match self.get(region, key).await {
+            Some(shown) if shown == value => Ok(()),
+            shown => Err(format!("region {region} shows {key}={shown:?} instead of {value}")),
+        })
+        .await;
     }
 
     pub async fn stop(self) {
