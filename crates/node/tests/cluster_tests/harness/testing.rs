@@ -21,6 +21,7 @@ use meridian_transport::{Delays, Switch};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long anything may take on a loaded machine.
@@ -130,7 +131,7 @@ impl Cluster {
         }
         let founders: BTreeMap<u64, BootstrapNode> =
             nodes.iter().map(|node| (node.id().0, node.founder())).collect();
-        let founded = Bootstrap { feature_level, ..record::plan(founders, 7, 1) };
+        let founded = Bootstrap { feature_level, ..record::plan(founders, new_cluster_id(), 1) };
         for node in &nodes {
             node.membership.groups.found(&founded).await.unwrap();
         }
@@ -339,6 +340,13 @@ pub async fn change<T, E: Debug>(
         answer => answer.map(drop),
     })
     .await;
+}
+
+/// The nodes of one test keep dialling the ports of its stopped nodes, which another test may be given. With different
+/// ids, the two clusters refuse each other.
+pub fn new_cluster_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1000);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Waits for a condition.

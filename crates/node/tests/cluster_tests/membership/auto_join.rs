@@ -1,6 +1,7 @@
 //! New nodes that join without `node add`.
 
 use crate::cluster_tests::harness::fleet::{FAR, Fleet};
+use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
@@ -109,7 +110,7 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
     fleet.start_auto(3, &[1]).await;
     let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
     let directories = [(3, fleet.node(3).membership.guard.starts.directory())].into();
-    let record = Bootstrap { directories, ..record::plan(nodes, 7, 1) };
+    let record = Bootstrap { directories, ..record::plan(nodes, new_cluster_id(), 1) };
     for id in [1, 2] {
         fleet.node(id).membership.groups.found(&record).await.unwrap();
     }

@@ -1,6 +1,7 @@
 //! `cluster init` that is interrupted and repeated, and seeds that are names.
 
 use crate::cluster_tests::harness::fleet::Fleet;
+use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{answered, eventually};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -135,7 +136,7 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
     let first = Bootstrap {
         feature_level: FeatureLevel::BASELINE,
         directories: [(2, fleet.node(2).membership.guard.starts.directory())].into(),
-        ..record::plan(nodes, 7, 1)
+        ..record::plan(nodes, new_cluster_id(), 1)
     };
     fleet.node(1).membership.groups.found(&first).await.unwrap();
     answered(async || fleet.node(2).membership.cluster_init(None).await).await;

@@ -1,6 +1,7 @@
 //! Additions, drains and removals of nodes that are interrupted, cancelled or delayed.
 
 use crate::cluster_tests::harness::fleet::Fleet;
+use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{
     answered, change, eventually, make_table, put, strong_get,
 };
@@ -68,7 +69,7 @@ async fn a_removal_before_finalization_ends_when_its_drain_is_cancelled() {
     }
     let founders = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
     let feature_level = FeatureLevel::BASELINE;
-    let founded = Bootstrap { feature_level, ..record::plan(founders, 7, 1) };
+    let founded = Bootstrap { feature_level, ..record::plan(founders, new_cluster_id(), 1) };
     for node in fleet.nodes.values() {
         node.membership.groups.found(&founded).await.unwrap();
     }

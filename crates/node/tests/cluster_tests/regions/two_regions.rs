@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::region::closed;
+use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{
     Cluster, change, definition, eventually, get, listen_again, make_table, options,
     pause_replication, put,
@@ -46,7 +47,7 @@ impl Two {
         }
         let founders: BTreeMap<u64, BootstrapNode> =
             two.nodes.values().map(|node| (node.id().0, node.founder())).collect();
-        let founded = record::plan(founders, 7, 1);
+        let founded = record::plan(founders, new_cluster_id(), 1);
         assert_eq!(founded.global_voters, [1, 2, 3], "the first region has the majority");
         for node in two.nodes.values() {
             node.membership.groups.found(&founded).await.unwrap();
