@@ -41,13 +41,17 @@ fn cost(server: &Server, make: Make) -> Result<f64> {
 /// What the nodes do for 100 puts through the router.
 fn work_per_put(server: &Server, rows: &mut Rows) -> Result<()> {
     let counts = || -> Result<[f64; 2]> {
-        let calls = server.metric(&["meridian_transport_messages_total", "\"sent\"", "\"raft\""])?;
+        let calls =
+            server.metric(&["meridian_transport_messages_total", "\"sent\"", "\"raft\""])?;
         Ok([calls, server.metric(&["meridian_log_sync_seconds_count"])?])
     };
     let before = counts()?;
     let puts = load(&[server.router()?], CONNECTIONS, WARM_UP, put)?.requests as f64;
     for ((name, after), before) in ["Raft calls", "syncs"].into_iter().zip(counts()?).zip(before) {
-        rows.push((format!("{name} for 100 puts, 256 partitions"), (after - before) * 100.0 / puts));
+        rows.push((
+            format!("{name} for 100 puts, 256 partitions"),
+            (after - before) * 100.0 / puts,
+        ));
     }
     Ok(())
 }
@@ -121,7 +125,10 @@ fn nine_nodes(program: &Path, rows: &mut Rows) -> Result<()> {
 /// Calls etcd's gRPC interface for one key with `h2load`, and returns the requests per second.
 fn over_grpc(server: &Server, method: &str, message: &[u8]) -> Result<f64> {
     let body = tempfile::NamedTempFile::new()?;
-    std::fs::write(&body, [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), message].concat())?;
+    std::fs::write(
+        &body,
+        [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), message].concat(),
+    )?;
     let start = |address: &SocketAddr| {
         let connections = CONNECTIONS.div_ceil(server.addresses.len());
         let options = format!(
