@@ -266,14 +266,14 @@ mod tests {
         let group = TaskGroup::default();
         // The second round needs a new executor, unless the first one has not ended yet.
         for _ in 0..2 {
-            let (report, mut reports) = mpsc::unbounded_channel();
+            let (report, mut reports) = mpsc::channel(3 * MEMBER_BITS);
             let (keep_open, kept_open) = oneshot::channel::<()>();
             group.spawn(Box::pin(async { drop(kept_open.await) }));
             for _ in 0..3 * MEMBER_BITS {
                 let (report, (wake, woken)) = (report.clone(), oneshot::channel());
                 group.spawn(Box::pin(async move {
                     woken.await.unwrap();
-                    let child = async move { report.send(tokio::task::id()).unwrap() };
+                    let child = async move { report.try_send(tokio::task::id()).unwrap() };
                     TaskGroup::spawn_in_current(Box::pin(child));
                 }));
                 tokio::spawn(async { wake.send(()) });
@@ -319,9 +319,9 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.spawn(crate::conduct());
         let world = async {
-            let (group, (report, mut reports)) = (TaskGroup::default(), mpsc::unbounded_channel());
+            let (group, (report, mut reports)) = (TaskGroup::default(), mpsc::channel(8));
             for (number, report) in (0..8).zip(std::iter::repeat_n(report, 8)) {
-                group.spawn(Box::pin(async move { report.send(number).unwrap() }));
+                group.spawn(Box::pin(async move { report.try_send(number).unwrap() }));
             }
             let mut order = Vec::new();
             while reports.recv_many(&mut order, 8).await > 0 {}

@@ -116,13 +116,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dialler_is_silent_from_its_last_response_until_its_next_message() {
         let (heard, calls) = (Heard::new(), Arc::new(Pending::default()));
-        let (send, mut sent) = tokio::sync::mpsc::unbounded_channel();
+        let (send, mut sent) = tokio::sync::mpsc::channel(1);
         let keepalives = Keepalives::new(INTERVAL, &heard).dormant_without(Some(calls.clone()));
         let frames = &mut keepalives.added_to(stream::poll_fn(move |cx| sent.poll_recv(cx)));
         assert_eq!(next_frames(frames).await, [false, false, true]);
 
         let (call, _response) = calls.open().unwrap();
-        send.send(Frame::default()).unwrap();
+        send.try_send(Frame::default()).unwrap();
         assert_eq!(next_frames(frames).await, [false; 5]);
         assert!(!heard.is_dormant());
         calls.give_up(call);
