@@ -362,12 +362,16 @@ async fn serve(
         range_reads: Default::default(),
         admission: Arc::clone(&node.hosting.admission),
         catalog_confirmation: Default::default(),
+        may_lack_initial_load: Default::default(),
         rpo_gate,
         parked_hold,
         sleep_state: SleepState::new(slept),
         strong: strong.map(|it| StrongReplica::new(it, region, node.id(), peers, group.clone())),
     };
     let hosted = Arc::new(hosted);
+    if strong.is_none() {
+        hosted.follow_initial_load(&table, node.control.watch_catalog());
+    }
     node.hosting.add_partition(Arc::clone(&hosted));
     (node.start_tasks)(&hosted);
     if node.shuts_down_if_stopping(&group).await {

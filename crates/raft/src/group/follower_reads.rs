@@ -23,6 +23,7 @@ const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
 /// Longer, so that a follower that keeps reading renews its subscription in time.
 const EXPEDITED_FOR: Duration = Duration::from_secs(6);
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(50);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long reads do not wait again after a failed attempt.
 const BACKOFF: Duration = Duration::from_secs(1);
 
@@ -57,6 +58,18 @@ impl Group {
         }
     }
 
+    /// Applies everything that was committed before the call. `None` if the leader does not confirm that in time.
+    #[boxed]
+    pub async fn catch_up(&self) -> Option<()> {
+        let caught_up = async {
+            match self.leading() {
+                Some(_) => self.read_barrier().await.ok(),
+                None => self.apply_leader_commit(CATCH_UP_TIMEOUT).await,
+            }
+        };
+        rt::timeout(CATCH_UP_TIMEOUT, caught_up).await.ok()?
+    }
+
     fn is_subscribed(&self) -> bool {
         let until = *self.subscription.until.lock().expect("no holder panics");
         self.spans_regions()
@@ -73,17 +86,18 @@ impl Group {
             return;
         }
         let (term, began) = (self.vote().leader_id.term, rt::now());
-        let is_current = rt::timeout(SUBSCRIBE_TIMEOUT, self.apply_leader_commit()).await;
+        let is_current =
+            rt::timeout(SUBSCRIBE_TIMEOUT, self.apply_leader_commit(SUBSCRIBE_TIMEOUT)).await;
         let duration = if is_current == Ok(Some(())) { SUBSCRIBED_FOR } else { BACKOFF };
         *self.subscription.until.lock().expect("no holder panics") = Some((term, began + duration));
     }
 
-    async fn apply_leader_commit(&self) -> Option<()> {
+    async fn apply_leader_commit(&self, timeout: Duration) -> Option<()> {
         let leader = self.leader().filter(|leader| *leader != self.node)?;
         let message = Bytes::from(encode_request(&Request::ReadIndex));
-        let response = call(self.network.as_ref(), leader, self.id, message, SUBSCRIBE_TIMEOUT);
+        let response = call(self.network.as_ref(), leader, self.id, message, timeout);
         let Ok(Response::ReadIndex(_, Some(commit))) = response.await else { return None };
-        let wait = self.raft.wait(Some(SUBSCRIBE_TIMEOUT));
+        let wait = self.raft.wait(Some(timeout));
         wait.applied_index_at_least(Some(commit.index), "a read").await.ok().map(drop)
     }
 }

@@ -230,7 +230,7 @@ impl Items {
         hosted: &HostedPartition,
         request: &SearchRequest,
     ) -> Result<ItemAnswer, Refused> {
-        hosted.group.refresh_for_read().await;
+        hosted.refresh_for_read().await?;
         let caches = &self.hosting.vector_caches;
         caches
             .search(&hosted.admission, hosted.vector_source(), request)

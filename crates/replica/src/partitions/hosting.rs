@@ -35,7 +35,7 @@ use meridian_raft::{Group, GroupStatus};
 use meridian_runtime as rt;
 use meridian_storage::Engine;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -74,6 +74,8 @@ pub struct HostedPartition {
     pub parked_hold: Arc<ParkedHold>,
     pub sleep_state: SleepState,
     pub catalog_confirmation: CatalogConfirmation,
+    /// Whether it may lack the items with which its table began to serve.
+    pub may_lack_initial_load: AtomicBool,
     /// Set while the group may have members in other regions.
     pub strong: Option<StrongReplica>,
 }

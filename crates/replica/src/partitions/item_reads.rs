@@ -32,7 +32,7 @@ impl HostedPartition {
     /// Waits until a read may use the engine.
     async fn confirm_read(&self, is_strong: bool) -> Result<Confirmed, Refused> {
         if !is_strong {
-            self.group.refresh_for_read().await;
+            self.refresh_for_read().await?;
             return Ok(Confirmed::Finally);
         }
         let confirmed = if self.group.read_lease_covers_read() {

@@ -251,6 +251,7 @@ impl Site {
         let hosted = HostedPartition {
             sleep_state: Default::default(),
             catalog_confirmation: Default::default(),
+            may_lack_initial_load: Default::default(),
             strong: None,
             spec: spec(),
             group,
