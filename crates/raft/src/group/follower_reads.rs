@@ -23,7 +23,6 @@ const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
 /// Longer, so that a follower that keeps reading renews its subscription in time.
 const EXPEDITED_FOR: Duration = Duration::from_secs(6);
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(50);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long reads do not wait again after a failed attempt.
 const BACKOFF: Duration = Duration::from_secs(1);
 
@@ -58,16 +57,16 @@ impl Group {
         }
     }
 
-    /// Applies everything that was committed before the call. `None` if the leader does not confirm that in time.
+    /// Applies everything that its leader had committed before the call. `None` if that does not succeed in time.
     #[boxed]
-    pub async fn catch_up(&self) -> Option<()> {
+    pub async fn catch_up(&self, timeout: Duration) -> Option<()> {
         let caught_up = async {
             match self.leading() {
                 Some(_) => self.read_barrier().await.ok(),
-                None => self.apply_leader_commit(CATCH_UP_TIMEOUT).await,
+                None => self.apply_leader_commit(timeout).await,
             }
         };
-        rt::timeout(CATCH_UP_TIMEOUT, caught_up).await.ok()?
+        rt::timeout(timeout, caught_up).await.ok()?
     }
 
     fn is_subscribed(&self) -> bool {

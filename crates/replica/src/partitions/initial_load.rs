@@ -1,4 +1,4 @@
-//! Keeps a lagging replica from serving a table that was filled before it began to serve.
+//! Keeps a lagging replica from serving a table or global index that was filled before it began to serve.
 //!
 //! A backfill, restore or import ends when a quorum has its items. The catalog of a node can learn of that before the
 //! node's replica has them. An eventually consistent read would then lack items that no client has just written.
@@ -12,17 +12,23 @@
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
 use meridian_control::region::{Catalog, TableRecord};
-use meridian_control::table::TableStatus;
+use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_runtime as rt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// After this time, a read tries another replica.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 fn is_loading(catalog: &Catalog, table: &TableRecord) -> bool {
-    table.is_being_filled() || catalog.state().is_incomplete(table)
+    let Some(base) = catalog.state().base_table(table) else { return false };
+    base.is_being_filled()
+        || catalog.state().is_incomplete(base)
+        || base.indexes.iter().any(|it| it.id == table.id && it.status == IndexStatus::Creating)
 }
 
 impl HostedPartition {
@@ -44,7 +50,7 @@ impl HostedPartition {
     /// Must precede an eventually consistent read.
     pub(crate) async fn refresh_for_read(&self) -> Result<(), Refused> {
         if self.may_lack_initial_load.load(Relaxed) {
-            return self.group.catch_up().await.ok_or(Refused::Retry);
+            return self.group.catch_up(READ_TIMEOUT).await.ok_or(Refused::Retry);
         }
         self.group.refresh_for_read().await;
         Ok(())
@@ -64,7 +70,7 @@ async fn confirm(
     catalog.wait_for(is_over).await.map(drop).ok()?;
     loop {
         let group = hosted.upgrade()?.group.clone();
-        if group.catch_up().await.is_some() {
+        if group.catch_up(CONFIRM_TIMEOUT).await.is_some() {
             hosted.upgrade()?.may_lack_initial_load.store(false, Relaxed);
             return Some(());
         }
