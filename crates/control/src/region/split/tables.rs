@@ -8,7 +8,7 @@
 
 use crate::global::operations::{Outcome, REPEATABLE_MS};
 use crate::region::RegionState;
-use crate::region::command::{CommandResult, Done};
+use crate::region::command::{CommandResult, Done, Refusal};
 use crate::stored;
 use meridian_base::{PartitionId, TableId};
 use serde::{Deserialize, Serialize};
@@ -99,9 +99,12 @@ impl RegionState {
                     ..TableSplit::default()
                 });
             }
-            (TableSplitChange::End { at_ms, outcome }, Some(split)) if number == latest => {
+            (TableSplitChange::End { at_ms, outcome }, Some(split))
+                if number == latest && split.ended.as_ref().is_none_or(|(_, it)| it == outcome) =>
+            {
                 split.ended.get_or_insert_with(|| (*at_ms, outcome.clone()));
             }
+            (TableSplitChange::End { .. }, _) => return Err(Refusal::Stale),
             (TableSplitChange::Acknowledge, Some(split)) if number == latest => {
                 split.is_acknowledged = !split.is_running();
             }

@@ -3,13 +3,16 @@
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use futures_util::FutureExt;
 use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
 use meridian_api::backend::Backend;
 use meridian_node::Node;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
 use meridian_node::admin::partitions::table_split;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
+use std::sync::Arc;
 
 async fn send(node: &Node, number: Option<u64>, acknowledge: bool) -> TableSplit {
     let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge };
@@ -53,6 +56,30 @@ async fn a_table_split_is_listed_and_can_be_cancelled() {
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     let split = send(node, Some(1), false).await;
     assert_eq!((split.state, split.splits), (OperationState::Cancelled, Vec::new()));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_cancellation_that_arrives_after_the_end_of_a_table_split_is_refused() {
+    let cluster = Cluster::start(1).await;
+    cluster.make_table().await;
+    let node = Arc::clone(cluster.node(1));
+    suspend_planner(&node, true);
+    send(&node, None, false).await;
+    rt::set_interceptor(Box::new(move |point| {
+        let rt::Point::Proposal(command) = point else { return None };
+        let node = Arc::clone(&node);
+        let complete = async move {
+            suspend_planner(&node, false);
+            while node.table("t").unwrap().requested_split.as_ref().unwrap().is_running() {
+                rt::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        String::from_utf8_lossy(command).contains("Cancelled").then(|| complete.boxed())
+    }));
+    let refusal = cancel_operation(cluster.node(1), "split-table/region-1/t").await.unwrap_err();
+    assert!(refusal.to_string().contains("has just ended"), "{refusal}");
+    rt::set_interceptor(Box::new(|_| None));
     cluster.stop().await;
 }
 
