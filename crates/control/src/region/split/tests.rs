@@ -140,14 +140,18 @@ fn a_failed_table_split_resumes_and_ignores_delayed_changes() {
     change(&mut region, 1, end(Outcome::Failed("no leader".to_owned())));
     let resumed = change(&mut region, 2, start());
     assert_eq!((resumed.pending.as_slice(), resumed.done.len()), (&[SECOND][..], 1));
-    for (number, late) in
-        [(1, start()), (3, start()), (1, end(Outcome::Cancelled)), (2, Acknowledge)]
-    {
+    let cancel = |region: &mut Region, number| {
+        let (table, change) = (region.t().id, end(Outcome::Cancelled));
+        region.refused(Command::TableSplit { table, number, change })
+    };
+    assert_eq!(cancel(&mut region, 1), Refusal::Stale);
+    for (number, late) in [(1, start()), (3, start()), (2, Acknowledge)] {
         assert_eq!(change(&mut region, number, late), resumed);
     }
     region.done(region.begin(SECOND, 0xc0));
     region.finish(SECOND);
     let completed = change(&mut region, 2, end(Outcome::Completed));
+    assert_eq!(cancel(&mut region, 2), Refusal::Stale);
     assert_eq!(change(&mut region, 3, start()), completed);
     assert!(!completed.is_current(25 * 3_600_000));
     change(&mut region, 2, Acknowledge);
