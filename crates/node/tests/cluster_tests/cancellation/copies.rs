@@ -54,13 +54,26 @@ pub async fn cancel(stage: &Stage, phase: CopyPhase) -> String {
         request_copy(node, backup).await;
         listed(node, |it| it.id == id && it.progress.contains("waiting for an aborted copy")).await;
     }
-    let id = stage.cancel(Kind::CopyBackup).await;
+    let id = super::cancel(&stage.nodes(), super::REGION, Kind::CopyBackup).await;
+    await_withdrawal(stage, backup).await;
+    stage.release();
     await_empty_vault(stage).await;
-    eventually("the request is withdrawn", async || {
-        record(node, backup).is_some_and(|it| it.is_available() && it.copies.is_empty())
-    })
-    .await;
     id
+}
+
+/// Waits until no node writes an aborted copy or can begin to. The vault must reject the copy until then, because an
+/// attempt stops only when it next yields, and the region keeps a copy that such an attempt has completed.
+pub async fn await_withdrawal(stage: &Stage, backup: BackupId) {
+    for node in stage.nodes() {
+        eventually("the request is withdrawn", async || {
+            record(&node, backup).is_some_and(|it| {
+                it.is_available() && it.copies.is_empty() && it.aborted_copies.contains_key("far")
+            })
+        })
+        .await;
+        let is_writing = || node.archive.copy_attempts.contains("far", backup);
+        eventually("the attempt has ended", async || !is_writing()).await;
+    }
 }
 
 pub async fn await_empty_vault(stage: &Stage) {

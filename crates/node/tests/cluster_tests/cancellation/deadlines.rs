@@ -1,6 +1,6 @@
 //! Operations that make no progress are reported, and then given up unless an outage explains it.
 
-use super::copies::await_empty_vault;
+use super::copies::{await_empty_vault, await_withdrawal};
 use super::jobs::{object_count, start_bulk_put};
 use super::members::{assert_no_replica, request_replica};
 use super::stage::Stage;
@@ -72,6 +72,7 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
         status(node).await.stalled_operations.iter().any(|it| it.state == OperationState::Failed)
     );
     stage.assert_no_leftovers().await;
+    await_withdrawal(&stage, copied).await;
     stage.release();
     eventually("the backup's objects are deleted", async || object_count(node, backup).await == 0)
         .await;
