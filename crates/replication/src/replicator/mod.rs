@@ -8,6 +8,7 @@
 
 pub mod copy;
 pub mod idempotency_tokens;
+mod pace;
 
 use crate::batch::{BatchAck, SequencedBatch};
 use crate::context::Replication;
@@ -27,6 +28,7 @@ use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_runtime as rt;
 use meridian_transport::{Kind, NODE_BATCHES};
+use pace::Pace;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,9 +52,6 @@ pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Interval between saves of the cursor. A new leader resends what was acknowledged since the last
 /// save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Least time between two batches: under a steady flow one carries several changes, and costs the
-/// other region one commit instead of several.
-const BATCH_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// What a feed is made of.
 pub struct Replicator {
@@ -262,8 +261,7 @@ struct Stream<'f> {
     /// Held while changes are on their way.
     busy: Option<Arc<()>>,
     save_at: rt::Instant,
-    /// Not before this is anything sent.
-    send_at: rt::Instant,
+    pace: Pace,
     position: watch::Receiver<Position>,
     closed: watch::Receiver<Option<ClosedTimestamp>>,
 }
@@ -281,7 +279,7 @@ impl<'f> Stream<'f> {
             saving: FuturesUnordered::new(),
             busy: None,
             save_at: rt::now(),
-            send_at: rt::now(),
+            pace: Pace::default(),
             position: feed.hosted.position(),
             closed: feed.closed.clone(),
         }
@@ -325,7 +323,6 @@ impl<'f> Stream<'f> {
     async fn woken(&mut self) -> Result<Woken, String> {
         let gone = |_| "the replica is closed".to_owned();
         let saves = self.sender.unsaved().is_some() && self.saving.is_empty();
-        let is_delayed = rt::now() < self.send_at;
         Ok(tokio::select! {
             biased;
             Some(answer) = self.in_flight.next() => Woken::Answered(answer),
@@ -333,7 +330,7 @@ impl<'f> Stream<'f> {
             changed = self.position.changed() => changed.map(|()| Woken::Committed).map_err(gone)?,
             changed = self.closed.changed() => changed.map(|()| Woken::ClosedTimestamp).map_err(gone)?,
             () = rt::sleep_until(self.save_at), if saves => Woken::Timer,
-            () = rt::sleep_until(self.send_at), if is_delayed => Woken::Timer,
+            () = self.pace.elapsed() => Woken::Timer,
         })
     }
 
@@ -373,7 +370,7 @@ impl<'f> Stream<'f> {
     /// Reads and sends as much as the window takes.
     async fn fill(&mut self) -> Result<(), Broken> {
         let end = *self.position.borrow_and_update();
-        if rt::now() < self.send_at {
+        if !self.pace.may_send() {
             return Ok(());
         }
         let share = self.share(end);
@@ -469,7 +466,7 @@ impl<'f> Stream<'f> {
         }
         .encode();
         self.next += 1;
-        self.send_at = rt::now() + BATCH_INTERVAL_MIN;
+        self.pace.sent();
         self.sender.sent(upto, payload.len(), closed);
         if rt::is_planted(rt::Planted::EarlyCursor) {
             self.sender.acked(upto, closed.unwrap_or_default());
