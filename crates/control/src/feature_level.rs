@@ -153,6 +153,8 @@ pub enum Feature {
     VectorCapacity,
     /// The response with which a node refuses to replace its replica.
     ReplacementRefusals,
+    /// The marker of a replica that may lack its initial load. An older node would not remove it with the replica.
+    LoadMarkers,
 }
 
 impl Feature {
@@ -205,6 +207,7 @@ impl Feature {
             Feature::StoredAcknowledgements => FeatureLevel(4),
             Feature::RemovedSources => FeatureLevel(4),
             Feature::DiscardTotals => FeatureLevel(4),
+            Feature::LoadMarkers => FeatureLevel(4),
             Feature::Succession => FeatureLevel(4),
             Feature::BackupCurrency => FeatureLevel(4),
             Feature::VectorCapacity => FeatureLevel(4),
@@ -261,6 +264,7 @@ impl Feature {
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
             Feature::RemovedSources => "dropping the index positions of removed partitions",
+            Feature::LoadMarkers => "recording that a replica may lack its initial load",
             Feature::DiscardTotals => "counting the discards of removed partitions",
             Feature::Succession => "carrying settings and consumers over to a new table",
             Feature::BackupCurrency => "recording which writes a backup holds",

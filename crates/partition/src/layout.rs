@@ -36,6 +36,7 @@ const MARKS: u8 = 0x15;
 const HEADER: u8 = 0x16;
 const INSTALLING: u8 = 0x17;
 const DISOWNED: u8 = 0x18;
+const LOAD_MARKER: u8 = 0x19;
 
 /// What a partition is: where its items stand and what they look like.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -240,9 +241,14 @@ pub fn disowned_key(partition: PartitionId) -> Vec<u8> {
     key(DISOWNED, partition.0, &[])
 }
 
+/// The key of the [`crate::load_marker`].
+pub(crate) fn load_marker_key(partition: PartitionId) -> Vec<u8> {
+    key(LOAD_MARKER, partition.0, &[])
+}
+
 /// The keys that every replica has one of, unless it is empty.
 pub fn all_headers_and_markers() -> Range {
-    Range { end: Bound::Excluded(vec![DISOWNED + 1]), ..Range::prefix(&[HEADER]) }
+    Range { end: Bound::Excluded(vec![LOAD_MARKER + 1]), ..Range::prefix(&[HEADER]) }
 }
 
 /// The keys of `keys`, under `tag` and `table`.
@@ -315,7 +321,7 @@ pub fn partition_of(engine_key: &[u8]) -> Option<PartitionId> {
 }
 
 /// Every range of a replica that owns its items, in the order in which a snapshot sends them. The marker of an
-/// unfinished install is not part of it.
+/// unfinished install and the load marker are not part of it.
 pub fn ranges(spec: &PartitionSpec) -> Vec<Range> {
     let mut ranges = table_ranges(spec);
     ranges.extend(own_ranges(spec.partition));

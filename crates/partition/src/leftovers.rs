@@ -3,7 +3,7 @@
 //! Tested by `cluster_tests/recovery/leftovers.rs` of `meridian-node`.
 
 use crate::PartitionError;
-use crate::{layout, ownership};
+use crate::{layout, load_marker, ownership};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_base::{PartitionId, TableId};
 use meridian_model::KeyRange;
@@ -41,6 +41,7 @@ pub fn remove_partition(
     if engine.get(&marker)?.is_some() || holds_any(engine.as_ref(), &ranges)? {
         Replacement::begin(engine, &ranges, &marker)?.finish()?;
     }
+    load_marker::remove(engine.as_ref(), partition)?;
     // Last, so that an interrupted removal is not resumed as that of an owner.
     if ownership::is_disowned(engine.as_ref(), partition)? {
         let mut batch = Batch::new();

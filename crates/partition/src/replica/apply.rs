@@ -18,6 +18,7 @@ use crate::command::{Batch, Command, ItemMutation, Mutation, Note};
 use crate::header::{Header, Marks, Seal};
 use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
+use crate::load_marker;
 use crate::record::{
     ChangeRecord, ConflictRecord, Image, StrandedRecord, Tombstone, encode_item_record, item_of,
 };
@@ -106,6 +107,14 @@ impl Staged {
         }
         if let Some(membership) = &self.membership {
             self.batch.put(layout::membership_key(partition), membership.clone());
+        }
+        // The rest of an initial load goes to the children.
+        if let Some(seal) = self.marks.seal.as_ref().filter(|_| replica.owns_items)
+            && load_marker::exists(replica.engine.as_ref(), partition)?
+        {
+            for child in seal.children {
+                load_marker::put(&mut self.batch, child);
+            }
         }
         self.batch.put(layout::header_key(partition), self.header.encode());
         replica.engine.write(self.batch)?;

@@ -10,7 +10,7 @@ use super::PartitionReplica;
 use crate::PartitionError;
 use crate::header::Header;
 use crate::snapshot::Chunk;
-use crate::{layout, leftovers, ownership};
+use crate::{layout, leftovers, load_marker, ownership};
 use meridian_storage::{Batch, Range, Replacement};
 use std::sync::Arc;
 
@@ -86,7 +86,8 @@ impl PartitionReplica {
         // An engine that could not persist an earlier removal refuses this: the disk still holds it all.
         self.engine.write(Batch::new())?;
         if ownership::holds_items(self.engine.as_ref(), self.spec.partition)? {
-            return self.remove_all();
+            self.remove_all()?;
+            return load_marker::remove(self.engine.as_ref(), self.spec.partition);
         }
         leftovers::remove_partition(&self.engine, self.spec.partition)
     }

@@ -5,7 +5,7 @@ use crate::testing::{Leader, delete, item, key, put, spec_in, text};
 use crate::transact::{Place, Transact, TransactId, TransactRef};
 use crate::{
     Action, Command, Consumer, Evaluated, Marks, PartitionError, PartitionReplica, PartitionSpec,
-    Write, layout, leftovers, ownership,
+    Write, layout, leftovers, load_marker, ownership,
 };
 use meridian_base::{PartitionId, Position, Received, RegionId};
 use meridian_model::{IndexProjection, KeyAttribute, KeyKind, KeyRange, LocalIndex};
@@ -81,6 +81,34 @@ fn the_counts_include_the_writes_that_the_scan_missed() {
         );
     }
     assert_eq!(parent.replica.header().items, 0);
+}
+
+#[test]
+fn a_load_marker_passes_to_the_children_and_is_removed_with_its_replica() {
+    for is_marked in [false, true] {
+        let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
+        let (engine, id) = (Arc::clone(parent.replica.engine()), parent.replica.spec().partition);
+        let shared = |it: &PartitionReplica| (chunks(it), it.state_hash().unwrap());
+        let unmarked = shared(&parent.replica);
+        if is_marked {
+            load_marker::store(engine.as_ref(), id).unwrap();
+        }
+        assert_eq!(shared(&parent.replica), unmarked);
+        parent.replica.install(unmarked.0).unwrap();
+
+        let boundary = prepared(&mut parent).unwrap();
+        let [left, right] = sealed(&mut parent, boundary);
+        for replica in [parent.replica, left.replica, right.replica] {
+            let id = replica.spec().partition;
+            assert_eq!(load_marker::exists(engine.as_ref(), id).unwrap(), is_marked);
+            replica.destroy().unwrap();
+        }
+        assert_eq!(leftovers::partitions_held(engine.as_ref()).unwrap(), [].into());
+
+        // An interrupted removal can leave only the marker.
+        load_marker::store(engine.as_ref(), id).unwrap();
+        assert_eq!(leftovers::partitions_held(engine.as_ref()).unwrap(), [id].into());
+    }
 }
 
 #[test]

@@ -20,12 +20,13 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::ConsumerView;
-use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
+use meridian_partition::{Evaluator, PartitionError, PartitionReplica, PartitionSpec};
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing};
 use meridian_replica::control::freshness::Freshness;
 use meridian_replica::partitions::barrier::Barrier;
 use meridian_replica::partitions::hosting::{HostedPartition, SettingsSender};
+use meridian_replica::partitions::initial_load::InitialLoad;
 use meridian_replica::partitions::partition_machine::{PartitionMachine, SharedReplica};
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::{PipelineOptions, TableSettings};
@@ -219,11 +220,17 @@ pub async fn open(
         Begins::Child(flush) => flush.clone(),
         Begins::Open | Begins::Asleep => ownership::SealFlush::default(),
     };
-    let replica =
-        rt::blocking(move || ownership::open(engine, opened, has_log, stage, &flush)).await;
-    let replica = replica.map_err(|e| e.to_string())?;
+    let is_regional = table.strong_of(record.id).is_none();
+    let load = is_regional.then(|| InitialLoad::of(&node.catalog(), table));
+    let stores_marker = node.feature_level().allows(Feature::LoadMarkers);
+    let replica = rt::blocking(move || {
+        let replica = ownership::open(engine, opened, has_log, stage, &flush)?;
+        let may_lack_load = load.map_or(Ok(false), |load| load.check(&replica, stores_marker))?;
+        Ok::<_, PartitionError>((replica, may_lack_load))
+    });
+    let (replica, may_lack_load) = replica.await.map_err(|e| e.to_string())?;
     let group = GroupId::Partition(record.id);
-    if matches!(begins, Begins::Asleep) && node.log.is_settled(group.to_u64()) {
+    if matches!(begins, Begins::Asleep) && !may_lack_load && node.log.is_settled(group.to_u64()) {
         let has_all =
             replica.applied().map(|at| at.index.0) >= node.log.recovered_purge(group.to_u64());
         let settings = TableSettings::of(table);
@@ -251,7 +258,8 @@ pub async fn open(
     if node.hosting.vector_caches.contains(record.id) {
         replica.lock().record_changed_keys();
     }
-    let closed = Closed { record: record.clone(), table: table.clone(), spec, replica };
+    let closed =
+        Closed { record: record.clone(), table: table.clone(), spec, replica, may_lack_load };
     let machine = PartitionMachine::new(closed.replica.clone());
     let machine: Box<dyn StateMachine> =
         Box::new(machine.reporting_seal_to(node.hosting.seals.clone()));
@@ -267,6 +275,8 @@ struct Closed {
     table: TableRecord,
     spec: PartitionSpec,
     replica: SharedReplica,
+    /// Whether it may lack the initial load of its table.
+    may_lack_load: bool,
 }
 
 async fn rebuild_and_serve(
@@ -304,7 +314,7 @@ async fn serve(
     closed: Closed,
     machine: Box<dyn StateMachine>,
 ) -> Result<(), String> {
-    let Closed { record, table, spec, replica } = closed;
+    let Closed { record, table, spec, replica, may_lack_load } = closed;
     let strong = table.strong_of(record.id);
     let group = Group::open(GroupOptions {
         node: node.id(),
@@ -370,7 +380,7 @@ async fn serve(
     };
     let hosted = Arc::new(hosted);
     if strong.is_none() {
-        hosted.follow_initial_load(&table, node.control.watch_catalog());
+        hosted.follow_initial_load(&table, may_lack_load, node.control.watch_catalog());
     }
     node.hosting.add_partition(Arc::clone(&hosted));
     (node.start_tasks)(&hosted);

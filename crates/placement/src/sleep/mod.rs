@@ -183,7 +183,7 @@ fn stay_awake(hosted: &HostedPartition) {
 async fn settle(node: &LocalReplicas, hosted: &HostedPartition) -> bool {
     let settings = hosted.settings.borrow().clone();
     let is_quiet = move |replica: &PartitionReplica| can_sleep(replica, &settings).unwrap_or(false);
-    if !hosted.replica.inspect(is_quiet).await {
+    if hosted.may_lack_initial_load() || !hosted.replica.inspect(is_quiet).await {
         return false;
     }
     let Some((point, _)) = sleep_point(node, hosted) else { return false };
@@ -348,7 +348,7 @@ impl LocalReplicas {
         let status = hosted.group.status();
         let is_same = (status.leader, status.term) == (Some(leader), point.term)
             && (status.last, status.applied) == (last, last);
-        if !is_same {
+        if !is_same || hosted.may_lack_initial_load() {
             return false;
         }
         hosted.group.suspend_timers(true);

@@ -5,7 +5,10 @@
 //!
 //! # Invariants
 //!
-//! - Until a replica has caught up once after its table began to serve, it catches up before each read.
+//! - Until a replica has caught up once after its table began to serve, it catches up before each read, and does
+//!   not sleep.
+//! - From `Feature::LoadMarkers` on, a [`load_marker`] keeps that true across restarts and splits. A replica of a table
+//!   that had no initial load gets none, so it needs no quorum after a restart.
 //!
 //! Tested by `cluster_tests/tables/reads.rs`, and by the property `complete-replicas` of the cluster simulation.
 
@@ -13,6 +16,7 @@ use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
 use meridian_control::region::{Catalog, TableRecord};
 use meridian_control::table::{IndexStatus, TableStatus};
+use meridian_partition::{PartitionError, PartitionReplica, load_marker};
 use meridian_runtime as rt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -31,25 +35,81 @@ fn is_loading(catalog: &Catalog, table: &TableRecord) -> bool {
         || base.indexes.iter().any(|it| it.id == table.id && it.status == IndexStatus::Creating)
 }
 
+/// How far a table is with its initial load, according to the catalog.
+#[derive(Clone, Copy)]
+pub enum InitialLoad {
+    /// The table began to serve empty.
+    Absent,
+    Running,
+    /// It has ended, if there was one.
+    Ended,
+}
+
+impl InitialLoad {
+    pub fn of(catalog: &Catalog, table: &TableRecord) -> Self {
+        let is_imported = || catalog.state().jobs().imports.values().any(|it| it.table == table.id);
+        if is_loading(catalog, table) {
+            InitialLoad::Running
+        } else if table.index_of.is_some()
+            || table.restore.is_some()
+            || table.global.is_some()
+            || is_imported()
+        {
+            InitialLoad::Ended
+        } else {
+            InitialLoad::Absent
+        }
+    }
+
+    /// Returns whether a replica may lack the load, and stores that if `stores_marker` is set. It may block, and must
+    /// be called before the replica is rebuilt or its group is opened.
+    pub fn check(
+        self,
+        replica: &PartitionReplica,
+        stores_marker: bool,
+    ) -> Result<bool, PartitionError> {
+        let (engine, partition) = (replica.engine().as_ref(), replica.spec().partition);
+        if load_marker::exists(engine, partition)? {
+            return Ok(true);
+        }
+        let may_lack = match self {
+            InitialLoad::Absent => false,
+            InitialLoad::Running => true,
+            InitialLoad::Ended => replica.applied().is_none(),
+        };
+        if may_lack && stores_marker {
+            load_marker::store(engine, partition)?;
+        }
+        Ok(may_lack)
+    }
+}
+
 impl HostedPartition {
-    /// Must be called before a replica of a regional group is made available. `table` is the record that opened it.
+    /// Must be called before a replica of a regional group is made available. `table` is the record that opened it,
+    /// and `may_lack` the result of [`InitialLoad::check`].
     pub fn follow_initial_load(
         self: &Arc<Self>,
         table: &TableRecord,
+        may_lack: bool,
         catalog: watch::Receiver<Arc<Catalog>>,
     ) {
         let has_missed_creation = table.status != TableStatus::Creating
             && self.replica.header().applied.is_none()
             && self.replica.marks().birth.is_none();
-        if has_missed_creation || is_loading(&catalog.borrow(), table) {
+        if may_lack || has_missed_creation {
             self.may_lack_initial_load.store(true, Relaxed);
             rt::spawn(confirm(Arc::downgrade(self), catalog));
         }
     }
 
+    /// Such a replica must not sleep, because a sleeping one serves reads without catching up.
+    pub fn may_lack_initial_load(&self) -> bool {
+        self.may_lack_initial_load.load(Relaxed)
+    }
+
     /// Must precede an eventually consistent read.
     pub(crate) async fn refresh_for_read(&self) -> Result<(), Refused> {
-        if self.may_lack_initial_load.load(Relaxed) {
+        if self.may_lack_initial_load() {
             return self.group.catch_up(READ_TIMEOUT).await.ok_or(Refused::Retry);
         }
         self.group.refresh_for_read().await;
@@ -62,7 +122,7 @@ async fn confirm(
     hosted: Weak<HostedPartition>,
     mut catalog: watch::Receiver<Arc<Catalog>>,
 ) -> Option<()> {
-    let table = hosted.upgrade()?.spec.table;
+    let (table, partition) = hosted.upgrade().map(|it| (it.spec.table, it.spec.partition))?;
     let is_over = |catalog: &Arc<Catalog>| {
         hosted.strong_count() == 0
             || catalog.table_by_id(table).is_none_or(|table| !is_loading(catalog, table))
@@ -71,8 +131,16 @@ async fn confirm(
     loop {
         let group = hosted.upgrade()?.group.clone();
         if group.catch_up(CONFIRM_TIMEOUT).await.is_some() {
-            hosted.upgrade()?.may_lack_initial_load.store(false, Relaxed);
-            return Some(());
+            let engine = Arc::clone(&hosted.upgrade()?.engine);
+            match rt::blocking(move || load_marker::remove(engine.as_ref(), partition)).await {
+                Ok(()) => {
+                    hosted.upgrade()?.may_lack_initial_load.store(false, Relaxed);
+                    return Some(());
+                }
+                Err(error) => {
+                    tracing::debug!(%partition, %error, "cannot remove a load marker; retrying")
+                }
+            }
         }
         drop(group);
         rt::sleep(RETRY_INTERVAL).await;

@@ -6,7 +6,7 @@ mod client_writes;
 pub mod guard;
 pub mod handover_fence;
 pub mod hosting;
-mod initial_load;
+pub mod initial_load;
 mod item_reads;
 pub mod load;
 pub mod marked_views;

@@ -1,22 +1,25 @@
 //! Eventually consistent reads of a region of three nodes.
 
 use crate::cluster_tests::backup::backups::{begin_backup, is_available, restore};
+use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, get, put};
-use futures_util::FutureExt;
+use futures_util::future::join_all;
 use meridian_api::backend::{Backend, Consistency};
-use meridian_base::GroupId;
+use meridian_archive::MasterKey;
+use meridian_backup::archive::ArchiveOptions;
 use meridian_model::{AttributeValue, Key};
+use meridian_node::Node;
 use meridian_replica::items::written::CATCH_UP_TIMEOUT;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
 
 const ROUNDS: usize = 200;
-/// Ends the stall of a replica that has become the leader.
-const STALL_MAX: Duration = Duration::from_secs(8);
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a read without a quorum may try. It covers several attempts on the local replica.
+const READ_ALONE_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_one_node_reads_what_it_wrote() {
@@ -39,7 +42,33 @@ async fn a_client_of_one_node_reads_what_it_wrote() {
 
 #[tokio::test]
 async fn a_lagging_replica_does_not_serve_a_restored_table_without_its_items() {
-    let region = Region::start(EngineKind::Memory).await;
+    let (region, keys) = restore_without_node_3(false).await;
+    let (node, table) = (region.node(3), region.node(3).table("restored").unwrap());
+    for key in keys {
+        let key = Key { partition: AttributeValue::S(key), sort: None };
+        let read = async || node.get(&table, key.clone(), Consistency::Eventual).await;
+        assert!(answered(read).await.item.is_some(), "the read lacks {key:?}");
+    }
+    region.stop().await;
+}
+
+#[tokio::test]
+async fn a_restarted_replica_does_not_serve_a_restored_table_without_its_items() {
+    restart_without_initial_load(false).await;
+}
+
+/// A replica whose log is empty would otherwise begin asleep.
+#[tokio::test]
+async fn a_restarted_replica_without_its_initial_load_does_not_begin_asleep() {
+    restart_without_initial_load(true).await;
+}
+
+/// Restores a table whose replicas on node 3 stop after their first entries, while its catalog stays current. Returns
+/// the keys of the items.
+async fn restore_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
+    let store = Arc::new(FaultyStore::new());
+    let archive = ArchiveOptions::new(Arc::clone(&store) as _, MasterKey::new([7; 32]));
+    let region = Region::start_archiving(EngineKind::Lsm, archive).await;
     let keys = Vec::from_iter((0..8).map(|number| format!("k{number}")));
     for key in &keys {
         put(region.node(1), key, "v").await;
@@ -47,30 +76,76 @@ async fn a_lagging_replica_does_not_serve_a_restored_table_without_its_items() {
     let backup = begin_backup(region.node(1), "b").await;
     eventually("the backup is complete", async || is_available(region.node(1), backup).await).await;
 
-    // In each new partition, the replica that is the last to apply an entry stalls. It is a follower.
-    let old = region.node(1).table("t").unwrap().partitions.clone();
-    let (resume, mut appliers) = (watch::Sender::new(()), HashMap::<_, Vec<_>>::new());
-    let resumed = resume.subscribe();
-    rt::set_interceptor(Box::new(move |point| {
-        let rt::Point::Apply(GroupId::Partition(id)) = point else { return None };
-        let (tasks, task) = (appliers.entry(id).or_default(), tokio::task::try_id());
-        if !tasks.contains(&task) {
-            tasks.push(task);
+    store.set(Fault::Refuses);
+    let stop_replicas = async {
+        let node = region.node(3);
+        let table = answered(async || node.table("restored").ok_or("it does not exist")).await;
+        for id in &table.partitions {
+            let hosted = answered(async || node.hosting.partition(*id).ok_or("not open")).await;
+            let group = &hosted.group;
+            // A replica that has applied nothing refuses reads in any case.
+            eventually("the replica follows, and has applied its log", async || {
+                group.step_down(STEP_DOWN_TIMEOUT).await;
+                let status = group.status();
+                status.leader.is_some_and(|leader| leader != node.id())
+                    && status.applied.is_some()
+                    && status.applied == status.last
+            })
+            .await;
+            node.hosting.close_group(*id);
+            if purges_log {
+                let applied = group.applied().unwrap();
+                answered(async || group.settle(applied).await).await;
+            }
+            group.shutdown().await;
+            assert_eq!(hosted.replica.header().items, 0);
         }
-        let mut resumed = resumed.clone();
-        let stall = async move { drop(rt::timeout(STALL_MAX, resumed.changed()).await) };
-        (!old.contains(&id) && tasks.get(2) == Some(&task)).then(|| stall.boxed())
-    }));
-    restore(region.node(1), "restored", backup).await;
-    for node in region.nodes.values() {
-        let serving = || node.table("restored").filter(|table| table.serves());
-        let table = answered(async || serving().ok_or("it is not active")).await;
-        for key in &keys {
-            let key = Key { partition: AttributeValue::S(key.clone()), sort: None };
-            let read = async || node.get(&table, key.clone(), Consistency::Eventual).await;
-            assert!(answered(read).await.item.is_some(), "node {} lacks {key:?}", node.id());
-        }
+        store.set(Fault::None);
+        eventually("it is active", async || node.table("restored").unwrap().serves()).await;
+    };
+    tokio::join!(restore(region.node(1), "restored", backup), stop_replicas);
+    (region, keys)
+}
+
+async fn restart_without_initial_load(purges_log: bool) {
+    let (mut region, keys) = restore_without_node_3(purges_log).await;
+    restart_alone(&mut region).await;
+    let found = read_all(region.node(3), "restored", &keys).await;
+    assert!(!found.contains(&Some(false)), "a read lacks its item: {found:?}");
+    assert_eq!(read_all(region.node(3), "t", &keys).await, [Some(true); 8]);
+
+    for id in [1, 2] {
+        region.start_node(id).await;
     }
-    drop(resume);
+    eventually("the replicas have caught up", async || {
+        region.node(3).hosting.partitions().iter().all(|it| !it.may_lack_initial_load())
+    })
+    .await;
+    restart_alone(&mut region).await;
+    assert_eq!(read_all(region.node(3), "restored", &keys).await, [Some(true); 8]);
     region.stop().await;
+}
+
+/// Leaves node 3 with everything that it had applied, and without a quorum.
+async fn restart_alone(region: &mut Region) {
+    region.node(3).engine.persist().unwrap();
+    region.stop_nodes().await;
+    region.start_node(3).await;
+    let node = region.node(3);
+    eventually("its replicas are there", async || {
+        node.table("restored").is_some_and(|table| table.serves())
+            && node.catalog().partitions().all(|record| node.hosting.holds(record.id))
+    })
+    .await;
+}
+
+/// Whether an eventually consistent read finds each item; `None` if it fails.
+async fn read_all(node: &Node, table: &str, keys: &[String]) -> Vec<Option<bool>> {
+    let table = node.table(table).unwrap();
+    join_all(keys.iter().map(async |key| {
+        let key = Key { partition: AttributeValue::S(key.clone()), sort: None };
+        let read = rt::timeout(READ_ALONE_MAX, node.get(&table, key, Consistency::Eventual)).await;
+        Some(read.ok()?.ok()?.item.is_some())
+    }))
+    .await
 }
