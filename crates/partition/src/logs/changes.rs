@@ -6,6 +6,7 @@
 //! - Coalescing keeps for each item its newest image and, of the changes it replaces, the oldest
 //!   base. It never joins changes between which the region had seen a foreign write of the item, so
 //!   the receiver finds exactly the conflicts that it would have found in the changes one by one.
+//! - The first change is never coalesced. Its late arrival tells a rewind that earlier states may be hidden.
 //!
 //! Tested by `changes/tests.rs`.
 
@@ -108,6 +109,7 @@ fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
     let mut newest: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for mut change in changes {
         if let Some(at) = newest.insert(change.key.clone(), kept.len())
+            && at > 0
             && let Some(slot) = kept.get_mut(at)
             && slot.as_ref().is_some_and(|older| nothing_foreign_between(older, &change))
             && let Some(older) = slot.take()

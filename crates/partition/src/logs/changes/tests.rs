@@ -107,7 +107,7 @@ fn only_own_changes_go_out() {
 }
 
 #[test]
-fn coalescing_keeps_the_newest_image_and_the_oldest_base() {
+fn coalescing_keeps_the_first_change_the_newest_image_and_the_oldest_base() {
     let seen = version(1, 2);
     let records = vec![
         record(2, 1, &[seen], Cause::Write),
@@ -117,8 +117,8 @@ fn coalescing_keeps_the_newest_image_and_the_oldest_base() {
     ];
     let out = outgoing(records.clone(), true);
     let short: Vec<_> = out.iter().map(|c| (c.key[0], c.version.hlc.0)).collect();
-    assert_eq!(short, [(2, 30), (1, 50)]);
-    assert_eq!(out[1].base, [seen].into_iter().collect::<VersionVector>());
+    assert_eq!(short, [(1, 20), (2, 30), (1, 50)]);
+    assert_eq!(out[2].base, [seen, version(20, 1)].into_iter().collect::<VersionVector>());
     assert_eq!(outgoing(records, false).len(), 4);
 }
 
@@ -126,13 +126,14 @@ fn coalescing_keeps_the_newest_image_and_the_oldest_base() {
 fn changes_around_a_foreign_write_are_not_joined() {
     let foreign = version(15, 2);
     let records = vec![
+        record(0, 2, &[], Cause::Write),
         record(1, 1, &[], Cause::Write),
         record(2, 1, &[version(10, 1), foreign], Cause::Write),
         record(3, 1, &[version(20, 1), foreign], Cause::Write),
     ];
     let out = outgoing(records, true);
     let short: Vec<_> = out.iter().map(|c| (c.version.hlc.0, c.base.len())).collect();
-    assert_eq!(short, [(10, 0), (30, 2)]);
+    assert_eq!(short, [(0, 0), (10, 0), (30, 2)]);
 }
 
 #[test]
