@@ -32,6 +32,8 @@ pub enum Key {
     PrincipalTag(String),
     /// One that no request has here: there are no organizations, VPCs or services that call for others.
     Absent,
+    /// Marks a request that stands for every item and attribute of a table. No policy can name it.
+    EveryItem,
 }
 
 /// The keys with their names; tags have each their own.

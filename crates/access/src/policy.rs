@@ -250,10 +250,19 @@ impl Statement {
     fn is_about(&self, user: &User, request: &Request<'_>) -> bool {
         let facts = Facts { sender: user.facts(), request: request.context };
         let include = |principals: &Principals| principals.include(user, self.effect);
+        let is_for_every_item = !request.context.get(&Key::EveryItem).is_empty();
+        let selects_items = |key: &Key| matches!(key, Key::LeadingKeys | Key::Attributes);
+        let holds = |condition: &Condition| {
+            // An allow must cover every item, and a deny only one.
+            if is_for_every_item && condition.keys().any(selects_items) {
+                return self.effect == Effect::Deny;
+            }
+            condition.holds(&facts, self.effect)
+        };
         self.actions.contain(request.action)
             && self.principals.as_ref().is_none_or(include)
             && self.is_about_resource(request, &facts)
-            && self.conditions.iter().all(|condition| condition.holds(&facts, self.effect))
+            && self.conditions.iter().all(holds)
     }
 
     fn is_about_resource(&self, request: &Request<'_>, facts: &Facts<'_>) -> bool {

@@ -12,12 +12,13 @@ use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
-    MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, ShareReadsRequest,
-    TableSplitRequest, UpdateTriggerRequest, WaiveRequest,
+    LeftItemsRequest, MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, RewindRequest,
+    ShareReadsRequest, TableSplitRequest, UpdateTriggerRequest, WaiveRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
+use meridian_control::region::BulkCaller;
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
 
@@ -52,6 +53,13 @@ pub enum TriggerCall {
     Create(CreateTriggerRequest),
     Update(UpdateTriggerRequest),
     Delete(DeleteTriggerRequest),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RewindCall {
+    Preview(RewindRequest),
+    Start(RewindRequest),
+    Left(LeftItemsRequest),
 }
 
 /// One request of an operator.
@@ -189,6 +197,14 @@ pub enum AdminCall {
     TableSetRpo {
         table: String,
         limit: Option<RpoLimit>,
+    },
+    /// The listener adds the caller of a signed request, whose permissions on the table the node checks.
+    Rewind {
+        call: Box<RewindCall>,
+        caller: Option<BulkCaller>,
+    },
+    RewindProgress {
+        id: String,
     },
     TableMove(MoveRequest),
     TableShareReads(ShareReadsRequest),
@@ -366,6 +382,7 @@ impl AdminCall {
             | AdminCall::BackupPlans
             | AdminCall::Triggers
             | AdminCall::PreviewPlan(_)
+            | AdminCall::RewindProgress { .. }
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
             AdminCall::Conflicts { .. }
@@ -386,6 +403,7 @@ impl AdminCall {
             | AdminCall::TableDrop { .. }
             | AdminCall::TableForceDrop { .. }
             | AdminCall::TableSetRpo { .. }
+            | AdminCall::Rewind { .. }
             | AdminCall::TableMove(_)
             | AdminCall::TableShareReads(_)
             | AdminCall::TablePromote(_)
@@ -433,6 +451,9 @@ pub enum AdminError {
     /// The request makes no sense.
     #[error("{0}")]
     Invalid(String),
+    /// The caller lacks a permission on a table.
+    #[error("{0}")]
+    Forbidden(String),
     /// The cluster is in a state that forbids it.
     #[error("{0}")]
     Refused(String),
@@ -453,6 +474,7 @@ impl AdminError {
             AdminError::TableNotFound(_) => coded(ErrorCode::TableNotFound),
             AdminError::TimeNotArchived(_) => coded(ErrorCode::TimeNotArchived),
             AdminError::Invalid(_) => coded(ErrorCode::InvalidRequest),
+            AdminError::Forbidden(_) => coded(ErrorCode::Forbidden),
             AdminError::Refused(_) => coded(ErrorCode::Refused),
             AdminError::Unavailable(_) => coded(ErrorCode::Unavailable),
             AdminError::NodeIdsUsed { nodes, .. } => {

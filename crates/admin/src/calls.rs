@@ -183,6 +183,14 @@ routes! {
     waive_settings(): POST "/admin/table/waive", WaiveRequest => Waived;
     /// Exchanges the names of two tables.
     swap_tables(): POST "/admin/table/swap", SwapRequest => Swapped;
+    /// What a rewind would do. It changes nothing, and needs the same permissions.
+    preview_rewind(): POST "/admin/rewinds/preview", RewindRequest => RewindPreview;
+    /// Starts undoing the changes of a period in a table. Requires feature level 4.
+    start_rewind(): POST "/admin/rewinds/start", RewindRequest => Rewind;
+    /// A page of the items that a rewind leaves alone.
+    left_items(): POST "/admin/rewinds/left", LeftItemsRequest => LeftItems;
+    /// The progress or outcome of a rewind of the node's region.
+    rewind(id): GET "/admin/rewind/{id}" => Rewind;
     /// Deletes a scratch table, or a table that is being restored.
     drop_table(): POST "/admin/table/drop", DropRequest => Dropped;
     /// The tables and backups in the object store, of all clusters and regions.

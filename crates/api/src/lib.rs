@@ -33,7 +33,7 @@ pub mod timing;
 pub mod trace;
 pub mod transactions;
 
-pub use access::{BulkAccess, Sender, check_bulk_put, check_scan};
+pub use access::{BulkAccess, Sender, check_bulk_put, check_rewind, check_scan};
 pub use backend::{
     Backend, BackendError, ChangeError, Consistency, Exceeded, ReplicaChange, Size, TableSize,
 };

@@ -43,3 +43,4 @@ pub use restore::key_history::{Difference, KeyHistory};
 pub use restore::part::{Listing, Part};
 pub use restore::plan::{RestorePlan, expired, expiry_marker, has_gap, reach, serves, unbroken};
 pub use restore::run_merge::RunMerge;
+pub use restore::undo::{Arrival, Step, Undo, Verdict};

@@ -30,6 +30,8 @@ pub enum Kind {
     /// A request of the DynamoDB API. It can contain items, so only its author sees it.
     Request,
     Admin,
+    /// Also seen only by its author. A preview has the link to the page that confirms it.
+    Rewind(Option<String>),
     /// With the name of its directory of reports.
     Drill(String),
 }

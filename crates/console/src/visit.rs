@@ -179,7 +179,7 @@ impl<'a> Visit<'a> {
         let mut jobs = self.app.jobs.list();
         jobs.retain(|job| {
             job.about.author == self.credentials().principal
-                || (self.may_read && job.about.kind != Kind::Request)
+                || (self.may_read && !matches!(job.about.kind, Kind::Request | Kind::Rewind(_)))
         });
         jobs
     }

@@ -107,6 +107,8 @@ pub enum Feature {
     FilteredExports,
     /// Bulk puts: their commands, their records, and the names of their actions in policies.
     BulkPut,
+    /// Rewinds: their commands, their records, and the write that replaces one version of an item.
+    Rewind,
     /// Backup plans, copies in vaults and restore tests: their commands and their records.
     BackupPlans,
     /// Stream shards that roll over and carry their creation time, and the request that closes them.
@@ -203,6 +205,7 @@ impl Feature {
             Feature::PlanAdoption => FeatureLevel(4),
             Feature::Cancellation => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
+            Feature::Rewind => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
             Feature::RemovedSources => FeatureLevel(4),
@@ -242,6 +245,7 @@ impl Feature {
             Feature::Ion => "the ION format",
             Feature::FilteredExports => "FilterSpecification",
             Feature::BulkPut => "bulk put",
+            Feature::Rewind => "rewinding a table",
             Feature::BackupPlans => "a backup plan or a vault",
             Feature::ShardRollover => "rolling stream shards over",
             Feature::Delivery => "a trigger or a Kinesis destination",

@@ -9,6 +9,7 @@ mod delivery_samples;
 mod fencing_samples;
 mod model;
 mod restore_jobs;
+mod rewinds;
 mod succession_samples;
 mod takeover_samples;
 

@@ -48,7 +48,7 @@ pub use consumer_view::{ConsumerView, RegionalConsumer};
 pub use error::PartitionError;
 pub use evaluator::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,
-    Sealed,
+    Sealed, is_expired,
 };
 pub use generations::{Generations, Link};
 pub use header::{Birth, ByOrigin, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
@@ -62,8 +62,8 @@ pub use logs::idempotency_tokens::{TokenPage, read_token_log};
 pub use record::{ChangeRecord, ConflictRecord, StrandedOutcome, StrandedRecord};
 pub use replica::{ApplyOutcome, Entry, PartitionReplica, Payload};
 pub use request::{
-    Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Returns, Write,
-    WriteOutcome,
+    Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,
+    Write, WriteOutcome,
 };
 pub use snapshot::SnapshotReader;
 pub use transact::{Transact, TransactAnswer};

@@ -23,6 +23,22 @@ pub enum BulkAccess {
     Report,
 }
 
+/// The sender of the request that started an operation, and its access key, provided that the key is still valid.
+pub(super) fn sender_of<'k>(
+    caller: &BulkCaller,
+    key: Option<&'k KnownKey>,
+    now_ms: u64,
+) -> Result<(Sender, &'k KnownKey), ApiError> {
+    let key =
+        key.filter(|key| key.until_ms.is_none_or(|end_ms| now_ms < end_ms)).ok_or_else(|| {
+            let text =
+                "The access key that started the operation was removed or disabled, or has expired";
+            ApiError::AccessDenied(text.to_owned())
+        })?;
+    let BulkCaller { access_key, address, is_encrypted, .. } = caller.clone();
+    Ok((Sender { identity: Arc::clone(&key.identity), access_key, address, is_encrypted }, key))
+}
+
 /// `key` is the current state of the caller's access key.
 pub fn check_bulk_put(
     backend: &dyn Backend,
@@ -33,14 +49,7 @@ pub fn check_bulk_put(
     access: BulkAccess,
 ) -> Result<(), ApiError> {
     let now_ms = backend.now_ms();
-    let key =
-        key.filter(|key| key.until_ms.is_none_or(|end_ms| now_ms < end_ms)).ok_or_else(|| {
-            let text =
-                "The access key that started the operation was removed or disabled, or has expired";
-            ApiError::AccessDenied(text.to_owned())
-        })?;
-    let BulkCaller { access_key, address, is_encrypted, require_s3_permissions } = caller.clone();
-    let sender = Sender { identity: Arc::clone(&key.identity), access_key, address, is_encrypted };
+    let (sender, _) = sender_of(caller, key, now_ms)?;
     let check = Check { region, sender: &sender, now_ms };
     let mut needed = Vec::new();
     if access == BulkAccess::Load {
@@ -55,5 +64,5 @@ pub fn check_bulk_put(
     if let Some(output) = &request.output.place {
         needed.push(buckets::to_report(&output.bucket, output.prefix.as_deref()));
     }
-    check.bucket(needed, require_s3_permissions).map(drop)
+    check.bucket(needed, caller.require_s3_permissions).map(drop)
 }

@@ -16,6 +16,7 @@
 mod buckets;
 mod bulk_puts;
 mod items;
+mod rewinds;
 mod rights;
 mod statements;
 
@@ -30,6 +31,7 @@ use crate::backend::Backend;
 use crate::request::context::RequestContext;
 use buckets::Permission;
 pub use bulk_puts::{BulkAccess, check_bulk_put};
+pub use rewinds::check_rewind;
 use rights::{Needs, RequiredPermission, Resource};
 
 /// Who sent a request, as its signature proves.

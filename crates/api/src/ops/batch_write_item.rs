@@ -268,11 +268,9 @@ impl TableWrites {
         let mut list = Array::open(&mut out);
         for (key, action) in writes {
             let mut request = Object::open(list.element());
-            let (member, part, item) = match action {
-                Action::Put(item) => ("PutRequest", "Item", item.clone()),
-                Action::Delete | Action::Update(_) | Action::UpdateExisting(_) | Action::Check => {
-                    ("DeleteRequest", "Key", key.to_item(&self.table.definition.key))
-                }
+            let (member, part, item) = match action.item() {
+                Some(item) => ("PutRequest", "Item", item.clone()),
+                None => ("DeleteRequest", "Key", key.to_item(&self.table.definition.key)),
             };
             let mut inner = Object::open(request.key(member));
             write_item(inner.key(part), &item);

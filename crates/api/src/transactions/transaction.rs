@@ -8,7 +8,7 @@ use meridian_base::limits::TRANSACTION_BYTES_MAX;
 use meridian_control::region::TableRecord;
 use meridian_model::key::partition_hash;
 use meridian_model::{AttributeValue, Key, item_bytes};
-use meridian_partition::{Action, Done, GetOutcome, Refusal};
+use meridian_partition::{Done, GetOutcome, Refusal};
 use meridian_wire::error::CancellationReason;
 use meridian_wire::{ApiError, Fields};
 
@@ -125,10 +125,7 @@ pub async fn write(
 
 /// Refuses a transaction whose items are too large together, as far as the request tells.
 fn check_size(writes: &[TransactWrite]) -> Result<(), ApiError> {
-    let bytes = |one: &TransactWrite| match &one.write.action {
-        Action::Put(item) => item_bytes(item),
-        Action::Update(_) | Action::UpdateExisting(_) | Action::Delete | Action::Check => 0,
-    };
+    let bytes = |one: &TransactWrite| one.write.action.item().map_or(0, item_bytes);
     if writes.iter().map(bytes).sum::<usize>() > TRANSACTION_BYTES_MAX {
         return Err(invalid(
             "Transaction request size exceeded: the aggregate size of the items in the \

@@ -21,6 +21,7 @@ use crate::format::base_backup::{BaseBackupChunk, BaseBackupEnd};
 use crate::format::segment::LogSegment;
 use crate::restore::key_history::{KeyHistory, Write, Writes};
 use crate::restore::read_order::Course;
+use crate::restore::undo::{self, Arrival};
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -34,6 +35,9 @@ pub struct Fold {
     range: KeyRange,
     changed: BTreeMap<Vec<u8>, Writes>,
     memory_bytes: u64,
+    /// For a rewind, the last commit time that counts.
+    rewind_ms: Option<u64>,
+    last_arrival: Option<Arrival>,
 }
 
 impl Fold {
@@ -46,7 +50,18 @@ impl Fold {
     /// For what was written in a period. The base backup contains nothing of the period.
     pub fn between(base: BaseBackupEnd, period_ms: Range<u64>) -> Self {
         let (course, range) = (Course::new(base), KeyRange::full());
-        Fold { course, period_ms, range, changed: BTreeMap::new(), memory_bytes: 0 }
+        let (changed, rewind_ms, last_arrival) = (BTreeMap::new(), None, None);
+        Fold { course, period_ms, range, changed, memory_bytes: 0, rewind_ms, last_arrival }
+    }
+
+    /// For [`KeyHistory::into_undo`]: every change committed up to `read_ms` counts, at the time when it was written.
+    pub fn rewinding(self, read_ms: u64) -> Self {
+        Fold { rewind_ms: Some(read_ms), ..self }
+    }
+
+    /// In a rewind, when the last write from before the period arrived from another region, whatever its key.
+    pub fn last_arrival(&self) -> Option<Arrival> {
+        self.last_arrival
     }
 
     /// Omits the keys outside `range`.
@@ -66,24 +81,31 @@ impl Fold {
     /// Errors: `Missing` when positions were left out, `Damaged` when the segment is of another
     /// partition.
     pub fn add(&mut self, object: &str, segment: LogSegment) -> Result<(), ArchiveError> {
-        let Fold { course, period_ms, range, changed, memory_bytes } = self;
-        course.read_segment(object, segment, |change| {
+        let Fold { course, period_ms, range, changed, memory_bytes, rewind_ms, last_arrival } =
+            self;
+        let end_ms = rewind_ms.map_or(period_ms.end, |ms| ms.saturating_add(1));
+        course.read_segment(object, segment, |mut change| {
             let (commit_ms, key_bytes) = (change.commit_ms, change.key.len());
-            if commit_ms >= period_ms.end || !range.contains(&change.key) {
+            if rewind_ms.is_some() && commit_ms < end_ms {
+                *last_arrival = (*last_arrival).max(Arrival::of(&change, period_ms.start));
+            }
+            if commit_ms >= end_ms || !range.contains(&change.key) {
                 return;
             }
-            let writes = match changed.entry(change.key) {
+            let writes = match changed.entry(std::mem::take(&mut change.key)) {
                 Entry::Vacant(entry) => entry.insert(Writes::default()),
                 Entry::Occupied(entry) => {
                     *memory_bytes -= entry.get().memory_bytes(key_bytes);
                     entry.into_mut()
                 }
             };
-            let write = Some(Write { image: change.image, version: change.version, commit_ms });
-            if commit_ms < period_ms.start {
-                writes.before = write;
+            let write = Write { image: change.image, version: change.version, commit_ms };
+            if rewind_ms.is_some() {
+                undo::record(writes, write, change.cause, period_ms);
+            } else if commit_ms < period_ms.start {
+                writes.before = Some(write);
             } else {
-                writes.within = write;
+                writes.within = Some(write);
             }
             *memory_bytes += writes.memory_bytes(key_bytes);
         })

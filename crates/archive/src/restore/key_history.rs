@@ -50,6 +50,49 @@ pub(crate) struct Write {
 pub(crate) struct Writes {
     pub(crate) before: Option<Write>,
     pub(crate) within: Option<Write>,
+    pub(crate) further: Option<Box<FurtherWrites>>,
+}
+
+/// What only a rewind needs to know of the writes since the start of the period.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FurtherWrites {
+    /// The last image that was put within the period.
+    pub(crate) last_put: Option<Bytes>,
+    pub(crate) first_after: Option<Write>,
+    pub(crate) last_after: Option<Write>,
+    /// The earliest commit time of those that came from another region.
+    pub(crate) received_ms: Option<u64>,
+}
+
+impl FurtherWrites {
+    pub(crate) fn extend(&mut self, later: FurtherWrites) {
+        self.last_put = later.last_put.or(self.last_put.take());
+        self.first_after = self.first_after.take().or(later.first_after);
+        self.last_after = later.last_after.or(self.last_after.take());
+        self.received_ms = self.received_ms.or(later.received_ms);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let writes = [&self.first_after, &self.last_after].into_iter().flatten();
+        let images = writes.filter_map(|write| write.image.as_ref()).chain(&self.last_put);
+        size_of::<Self>() + images.map(Bytes::len).sum::<usize>()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_image(out, self.last_put.as_deref());
+        put_write(out, self.first_after.as_ref());
+        put_write(out, self.last_after.as_ref());
+        put_var(out, self.received_ms.unwrap_or(0));
+    }
+
+    fn decode(body: &mut Body<'_>) -> Result<Self, ArchiveError> {
+        Ok(FurtherWrites {
+            last_put: body.read(read_image)?,
+            first_after: read_write(body)?,
+            last_after: read_write(body)?,
+            received_ms: Some(body.var()?).filter(|ms| *ms > 0),
+        })
+    }
 }
 
 impl Writes {
@@ -57,13 +100,17 @@ impl Writes {
     pub(crate) fn override_with(&mut self, later: &mut Writes) {
         self.before = later.before.take().or(self.before.take());
         self.within = later.within.take().or(self.within.take());
+        if let Some(further) = later.further.take() {
+            self.further.get_or_insert_default().extend(*further);
+        }
     }
 
     /// Estimated memory of these writes with a key of `key_bytes`.
     pub(crate) fn memory_bytes(&self, key_bytes: usize) -> u64 {
         let writes = [&self.before, &self.within].into_iter().flatten();
         let images: usize = writes.filter_map(|write| write.image.as_ref()).map(Bytes::len).sum();
-        OVERHEAD_BYTES + (key_bytes + images) as u64
+        let further = self.further.as_deref().map_or(0, FurtherWrites::memory_bytes);
+        OVERHEAD_BYTES + (key_bytes + images + further) as u64
     }
 }
 
@@ -77,7 +124,7 @@ pub struct KeyHistory {
 impl From<ArchivedItem> for KeyHistory {
     fn from(item: ArchivedItem) -> Self {
         let before = Some(Write { image: Some(item.image), version: item.version, commit_ms: 0 });
-        KeyHistory { key: item.key, writes: Writes { before, within: None } }
+        KeyHistory { key: item.key, writes: Writes { before, ..Writes::default() } }
     }
 }
 
@@ -116,13 +163,11 @@ impl KeyHistory {
         put_var(&mut out, block.len() as u64);
         for KeyHistory { key, writes } in block {
             put_bytes(&mut out, key);
-            for write in [&writes.before, &writes.within] {
-                out.push(u8::from(write.is_some()));
-                if let Some(write) = write {
-                    put_image(&mut out, write.image.as_deref());
-                    put_version(&mut out, write.version);
-                    put_var(&mut out, write.commit_ms);
-                }
+            put_write(&mut out, writes.before.as_ref());
+            put_write(&mut out, writes.within.as_ref());
+            out.push(u8::from(writes.further.is_some()));
+            if let Some(further) = &writes.further {
+                further.encode(&mut out);
             }
         }
         out
@@ -134,11 +179,24 @@ impl KeyHistory {
         let mut block = Vec::new();
         for _ in 0..body.read(Reader::len)? {
             let key = body.bytes()?;
-            let writes = Writes { before: read_write(&mut body)?, within: read_write(&mut body)? };
-            block.push(KeyHistory { key, writes });
+            let (before, within) = (read_write(&mut body)?, read_write(&mut body)?);
+            let further = match body.read(Reader::u8)? {
+                0 => None,
+                _ => Some(Box::new(FurtherWrites::decode(&mut body)?)),
+            };
+            block.push(KeyHistory { key, writes: Writes { before, within, further } });
         }
         body.end()?;
         Ok(block)
+    }
+}
+
+fn put_write(out: &mut Vec<u8>, write: Option<&Write>) {
+    out.push(u8::from(write.is_some()));
+    if let Some(write) = write {
+        put_image(out, write.image.as_deref());
+        put_version(out, write.version);
+        put_var(out, write.commit_ms);
     }
 }
 

@@ -6,3 +6,4 @@ pub(crate) mod part;
 pub(crate) mod plan;
 pub(crate) mod read_order;
 pub(crate) mod run_merge;
+pub(crate) mod undo;

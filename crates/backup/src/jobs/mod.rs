@@ -15,6 +15,7 @@ mod exporter;
 mod fence;
 mod files;
 mod importer;
+pub mod rewind;
 mod steps;
 
 pub use bulk_put::Authorizer;

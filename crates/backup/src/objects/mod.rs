@@ -242,6 +242,24 @@ impl Objects {
         Ok(rt::blocking(move || open(|_| key.as_ref(), &whole, &sealed)).await?)
     }
 
+    /// Encrypts a small value that is stored outside the archive. `label` takes the place of an object's name.
+    pub(crate) async fn seal_value(
+        &self,
+        label: &str,
+        plain: &[u8],
+    ) -> Result<Vec<u8>, ObjectError> {
+        Ok(seal(&self.current_key().await?, label, nonce(), plain))
+    }
+
+    pub(crate) async fn open_value(
+        &self,
+        label: &str,
+        sealed: &[u8],
+    ) -> Result<Vec<u8>, ObjectError> {
+        let key = self.stored_key(meridian_archive::key_number(label, sealed)?).await?;
+        Ok(open(|_| key.as_ref(), label, sealed)?)
+    }
+
     /// Seals and stores an object, and returns its size.
     pub async fn put(&self, name: &ObjectName, plain: Vec<u8>) -> Result<u64, ObjectError> {
         self.upload(name, plain, PutMode::Overwrite).await

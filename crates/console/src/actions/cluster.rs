@@ -82,7 +82,7 @@ pub fn split(visit: &Visit) -> Result<Plan, Refusal> {
 }
 
 /// Flags follow the words of a command, so a name cannot be protected with `--`.
-fn check_is_no_flag(table: &str, command: &str) -> Result<(), String> {
+pub(super) fn check_is_no_flag(table: &str, command: &str) -> Result<(), String> {
     if table.starts_with('-') {
         return Err(format!(
             "The console cannot pass a table name that begins with a hyphen. Run \"meridian admin {command}\"."

@@ -9,6 +9,7 @@
 
 mod cluster;
 pub mod plan;
+mod rewind;
 mod tables;
 
 use crate::access::credentials::Principal;
@@ -49,6 +50,8 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "enable-recovery" => tables::enable_recovery(visit),
         "create-backup" => tables::create_backup(visit),
         "restore" => tables::restore(visit),
+        "preview-rewind" => rewind::preview(visit),
+        "rewind" => rewind::perform(visit),
         "save-item" => tables::save_item(visit).await,
         "delete-item" => tables::delete_item(visit),
         _ => Err(Refusal::not_found("There is no such action.")),
@@ -58,7 +61,7 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
 /// The equivalent command line, before the action is performed.
 pub async fn command(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> {
     Ok(match &plan.work {
-        Work::Admin(words) => displayed(visit, &admin_words(words)),
+        Work::Admin(words) | Work::Rewind { words, .. } => displayed(visit, &admin_words(words)),
         Work::Drill { scenario, region } => {
             displayed(visit, &drill_words(visit, *scenario, region, Path::new("REPORT")))
         }
@@ -92,6 +95,10 @@ pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
         Work::Admin(words) => {
             visit.require_operate().await?;
             spawn(visit, plan, Kind::Admin, &admin_words(words))?
+        }
+        Work::Rewind { words, review } => {
+            visit.require_operate().await?;
+            spawn(visit, plan, Kind::Rewind(review.clone()), &admin_words(words))?
         }
         Work::Drill { scenario, region } => {
             visit.require_operate().await?;

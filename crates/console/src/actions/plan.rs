@@ -14,6 +14,8 @@ pub struct Plan {
 pub enum Work {
     /// The arguments of `meridian admin`.
     Admin(Vec<String>),
+    /// The same for a rewind. A preview has the link to the page that confirms it.
+    Rewind { words: Vec<String>, review: Option<String> },
     /// The position among the installed scenarios, and the region to disrupt.
     Drill { scenario: usize, region: String },
     /// A request of the DynamoDB API, and the page that shows its result.

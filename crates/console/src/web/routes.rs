@@ -29,6 +29,7 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
         "/backups" => backups::page(visit).await,
         "/backups/new" => backups::forms::create(visit),
         "/backups/restore" => backups::forms::restore(visit).await,
+        "/backups/rewind" => backups::rewind::form(visit),
         "/drills" => drills::page(visit).await,
         "/job" => drills::job::page(visit),
         "/runbook" => pages::runbook::page(visit.parameters.text("name")),
@@ -61,6 +62,7 @@ pub async fn post(visit: &Visit<'_>) -> HttpResponse {
         "create-table" => tables::create_form(visit),
         "save-item" => items::editor::submitted(visit),
         "create-backup" => backups::forms::create(visit),
+        "preview-rewind" => backups::rewind::form(visit),
         "restore" => backups::forms::restore(visit).await,
         _ => pages::review::page(visit, action).await,
     };

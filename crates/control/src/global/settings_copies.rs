@@ -187,6 +187,12 @@ impl GlobalState {
             .then_some(SettingsCommand::Copy { region, applied, tables, is_complete, at_ms })
     }
 
+    /// Whether a region has reported that its replica has point-in-time recovery.
+    pub fn has_recovery(&self, table: TableId, region: &str) -> bool {
+        let copy = self.settings_copies.get(table, region);
+        copy.is_some_and(|it| it.removed_ms.is_none() && it.settings.recovery_days.is_some())
+    }
+
     /// What the copy of a region's replica omits for lack of room.
     pub fn uncopied_settings(&self, table: &TableRecord, region: &str) -> Vec<MissingSetting> {
         let copy = self.settings_copies.get(table.id, region);

@@ -161,6 +161,8 @@ pub enum Command {
     Import(ImportCommand),
     /// Requires `Feature::BulkPut`.
     BulkPut(super::BulkCommand),
+    /// Requires `Feature::Rewind`.
+    Rewind(super::RewindCommand),
     /// This and the next command require `Feature::Cancellation`.
     Note(super::OperationNote),
     /// Begins to delete an index of a regional table, provided that it is still CREATING.

@@ -52,6 +52,7 @@ pub use backup::restore_jobs::{
 pub use backup::restores::{
     AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
 };
+pub use backup::rewinds::{RewindCommand, RewindCounts, RewindPlan, RewindProgress, RewindRecord};
 pub use backup::runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use catalog::Catalog;
 pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
@@ -437,6 +438,8 @@ pub struct RegionState {
     /// Separate from `jobs`, whose changes wake the tasks of all tables, because checkpoints are frequent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) bulk_puts: Shared<BulkPuts>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) rewinds: Shared<BTreeMap<JobId, Shared<RewindRecord>>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) restore_jobs: Shared<BTreeMap<u64, Shared<RestoreJob>>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

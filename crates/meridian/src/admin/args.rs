@@ -30,7 +30,7 @@ pub struct AdminArgs {
     /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
     #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Contact only this region; required by archive, restore, backup, table swap, drop and waive, trigger
+    /// Contact only this region; required by archive, restore, backup, table rewind, swap, drop and waive, trigger
     /// create and partition split if there are several.
     #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
@@ -129,7 +129,7 @@ pub enum AdminCommand {
     /// Plan, list, copy and verify backups.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Move a table's traffic, set its RPO limit, swap two tables, or drop an unfinished restore.
+    /// Move a table's traffic, set its RPO limit, rewind it, swap two tables, or drop an unfinished restore.
     #[command(subcommand)]
     Table(TableCommand),
     /// List or split the partitions of a table.

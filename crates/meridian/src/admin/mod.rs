@@ -102,7 +102,7 @@ async fn execute(cluster: Cluster, args: &AdminArgs, shell: &Shell) -> anyhow::R
         AdminCommand::Archive(command) => restore::archive(&cluster, command, shell).await?,
         AdminCommand::Restore(args) => restore::restore(&cluster, args).await?,
         AdminCommand::Backup(command) => return backup::run(&cluster, command, shell).await,
-        AdminCommand::Table(command) => tables::run(&cluster, command).await?,
+        AdminCommand::Table(command) => return tables::run(&cluster, command, shell).await,
         AdminCommand::Trigger(command) => triggers::run(&cluster, command).await?,
         AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
         AdminCommand::Compare(command) => return compare::run(&cluster, command, shell).await,

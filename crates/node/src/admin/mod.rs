@@ -6,6 +6,7 @@ pub mod inspect;
 pub mod operations;
 pub mod partitions;
 pub mod regions;
+mod rewinds;
 pub mod rpo_limit;
 pub mod table_findings;
 pub mod table_routes;
@@ -34,6 +35,7 @@ use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::UntimedFaults;
 use meridian_admin::{Body, Empty};
+use meridian_backup::jobs::rewind;
 use meridian_backup::plans::changes as plans;
 use meridian_backup::restore::jobs as restore_jobs;
 use meridian_comparison::reports;
@@ -158,6 +160,12 @@ impl AdminBackend for Node {
             }
             AdminCall::TableSetRpo { table, limit } => {
                 table_set_rpo(self, &table, limit).await?.to_json()
+            }
+            AdminCall::Rewind { call, caller } => {
+                rewind::call(&self.archive, self, *call, caller).await?
+            }
+            AdminCall::RewindProgress { id } => {
+                rewind::progress(&self.archive, &id).await?.to_json()
             }
             AdminCall::TableMove(request) => {
                 table_routes::move_tables(self, request).await?.to_json()

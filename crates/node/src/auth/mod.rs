@@ -1,6 +1,6 @@
 //! Authentication: the cluster's identities and access keys, as this node knows them.
 
-mod bulk_puts;
+pub(crate) mod bulk_puts;
 pub mod changes;
 pub(crate) mod identities;
 pub(crate) mod known_keys;

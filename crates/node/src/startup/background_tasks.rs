@@ -9,6 +9,7 @@ use crate::node::Node;
 use crate::streams::EnableRollover;
 use meridian_backup::backups::cleaner::Cleaner;
 use meridian_backup::bundles::sweeper;
+use meridian_backup::jobs::rewind::Rewinds;
 use meridian_backup::jobs::{JobSteps, Jobs};
 use meridian_backup::plans::protection;
 use meridian_backup::plans::restore_tests::RestoreTests;
@@ -116,7 +117,10 @@ fn start_region_tasks(node: &Arc<Node>) {
     node.spawn_region_task("restore jobs", &node.restores, RestoreJobs::new);
     node.spawn_region_task("vault copies", archive, Copier::new);
     let steps = JobSteps::default();
-    let watched = steps.clone();
+    let (watched, of_rewinds) = (steps.clone(), steps.clone());
+    node.spawn_region_task("rewinds", node, move |node| {
+        Rewinds::new(Arc::clone(&node.archive), node, of_rewinds.clone())
+    });
     node.spawn_region_task("exports and imports", node, move |node| {
         Jobs::new(Arc::clone(&node.archive), node, steps.clone())
     });

@@ -87,6 +87,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "replication lag",
         "restore progress",
         "restore tests",
+        "rewinds",
         "scheduled wake",
         "sleep",
         "sleeping timestamps",

@@ -34,6 +34,13 @@ pub fn due_s(item: &Item, attribute: &str) -> Option<u64> {
     }
 }
 
+/// Whether time to live deletes an item that it finds at this time.
+pub fn is_expired(item: &Item, attribute: &str, now_ms: u64) -> bool {
+    let now_s = now_ms / 1000;
+    due_s(item, attribute)
+        .is_some_and(|due| (now_s.saturating_sub(PAST_MAX_S)..=now_s).contains(&due))
+}
+
 /// An item that is due: its time and its encoded key.
 pub type Due = (u64, Vec<u8>);
 

@@ -35,7 +35,7 @@ mod token_records;
 mod transact;
 mod write;
 
-pub use expiry::{Due, due_items, due_s, next_expiry_s, unscheduled};
+pub use expiry::{Due, due_items, due_s, is_expired, next_expiry_s, unscheduled};
 pub use replicated::{Outcome as ReplicatedOutcome, Replicated};
 
 use crate::PartitionError;

@@ -315,3 +315,30 @@ fn an_update_of_what_exists_makes_no_item() {
     leader.done(&remove);
     assert_eq!(leader.get(1), None);
 }
+
+#[test]
+fn a_replacement_takes_effect_only_on_the_version_that_it_names() {
+    use crate::record::decode_item_record;
+    use crate::request::{Action, Replacement};
+    let replace = |value: Option<&str>, version, is_of_delete| {
+        let replacement = Replacement { item: value.map(|it| item(1, it)), version, is_of_delete };
+        Write { action: Action::Replace(Box::new(replacement)), ..delete(1) }
+    };
+    let stored = |leader: &Leader| {
+        let at = crate::layout::item_key(leader.replica.spec().table, key(1).encode().as_bytes());
+        decode_item_record(&leader.replica.engine().get(&at).unwrap().unwrap()).unwrap().version
+    };
+    let mut leader = Leader::new(1);
+    leader.done(&put(1, "bad"));
+    let first = stored(&leader);
+    assert!(!refused(&leader.done(&replace(Some("good"), first, false))));
+    assert!(refused(&leader.done(&replace(None, first, false))));
+    assert_eq!(leader.get(1), Some(item(1, "good")));
+    let second = stored(&leader);
+    assert!(!refused(&leader.done(&replace(None, second, false))));
+    assert!(refused(&leader.done(&replace(Some("good"), second, false))));
+    assert_eq!(leader.get(1), None);
+    assert!(!refused(&leader.done(&replace(Some("again"), second, true))));
+    assert!(refused(&leader.done(&replace(Some("twice"), second, true))));
+    assert_eq!(leader.get(1), Some(item(1, "again")));
+}

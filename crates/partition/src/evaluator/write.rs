@@ -129,7 +129,7 @@ impl Evaluator {
         let image = state.as_ref().and_then(|state| state.image.as_ref());
         // A plain put or delete need not know what it replaces.
         let wanted = match &write.action {
-            Action::Update(_) | Action::UpdateExisting(_) => true,
+            Action::Update(_) | Action::UpdateExisting(_) | Action::Replace(_) => true,
             Action::Put(_) | Action::Delete | Action::Check => {
                 write.condition.is_some() || write.returns.old || self.needs_items()
             }
@@ -150,7 +150,8 @@ impl Evaluator {
                 let image = state.image.clone()?;
                 Some(After { image, bytes: before.bytes, item: before.item.clone() })
             })),
-            Action::Put(item) => {
+            Action::Put(_) | Action::Replace(_) => {
+                let Some(item) = write.action.item() else { return Ok(None) };
                 let bytes = item_bytes(item);
                 if self.is_too_large(&write.key, item, bytes) {
                     return Err(Refusal::ItemTooLarge);
@@ -280,9 +281,14 @@ impl Evaluator {
 }
 
 fn refused_by_condition(write: &Write, before: &Before) -> Option<WriteOutcome> {
-    let condition = write.condition.as_ref()?;
+    let is_superseded = match (&write.action, &before.state) {
+        (Action::Replace(replacement), Some(state)) => state.version != replacement.version,
+        (Action::Replace(replacement), None) => !replacement.is_of_delete,
+        _ => false,
+    };
     let empty = Item::new();
-    if condition.matches(before.item.as_ref().unwrap_or(&empty)) {
+    let item = before.item.as_ref().unwrap_or(&empty);
+    if !is_superseded && write.condition.as_ref().is_none_or(|it| it.matches(item)) {
         return None;
     }
     let old = if write.returns.old_on_failure { before.item.clone() } else { None };

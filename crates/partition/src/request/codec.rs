@@ -8,12 +8,12 @@
 //! Tested by `request/tests.rs`.
 
 use super::{
-    Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Returns, Write,
-    WriteOutcome,
+    Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,
+    Write, WriteOutcome,
 };
 use crate::record::read_flag;
 use meridian_base::TableId;
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
 use meridian_expression::{Condition, ExpressionSource, Update};
 use meridian_model::{
     IndexedVectors, Item, Key, LazyItem, decode_item, decode_value, encode_item, encode_value,
@@ -46,6 +46,12 @@ impl Write {
             }
             Action::Delete => out.push(2),
             Action::Check => out.push(4),
+            Action::Replace(replacement) => {
+                out.push(5);
+                put_item(&mut out, replacement.item.as_ref());
+                put_version(&mut out, replacement.version);
+                out.push(u8::from(replacement.is_of_delete));
+            }
             Action::UpdateExisting(update) => {
                 out.push(3);
                 update.source().encode(&mut out);
@@ -67,6 +73,11 @@ impl Write {
                 1 => Action::Update(read_update(&mut reader)?),
                 2 => Action::Delete,
                 4 => Action::Check,
+                5 => Action::Replace(Box::new(Replacement {
+                    item: read_item(&mut reader)?,
+                    version: reader.version()?,
+                    is_of_delete: read_flag(&mut reader)?,
+                })),
                 3 => Action::UpdateExisting(read_update(&mut reader)?),
                 _ => return Err(DecodeError::Unknown("action")),
             },

@@ -10,7 +10,7 @@ pub(crate) mod codec;
 #[cfg(test)]
 mod tests;
 
-use meridian_base::TableId;
+use meridian_base::{TableId, Version};
 use meridian_expression::{Condition, Update};
 use meridian_model::{IndexedVectors, Item, Key, LazyItem};
 use std::ops::Bound;
@@ -38,6 +38,30 @@ pub enum Action {
     Delete,
     /// Changes nothing: only the condition counts. In transactions alone.
     Check,
+    /// A put or delete whose condition fails if the item was written again. Requires `Feature::Rewind`.
+    Replace(Box<Replacement>),
+}
+
+/// The state that replaces one particular write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Replacement {
+    /// `None` deletes the item.
+    pub item: Option<Item>,
+    /// The version of the write to replace.
+    pub version: Version,
+    /// Whether that write is a delete, which may have left no tombstone.
+    pub is_of_delete: bool,
+}
+
+impl Action {
+    /// The whole item that it stores.
+    pub fn item(&self) -> Option<&Item> {
+        match self {
+            Action::Put(item) => Some(item),
+            Action::Replace(replacement) => replacement.item.as_ref(),
+            Action::Update(_) | Action::UpdateExisting(_) | Action::Delete | Action::Check => None,
+        }
+    }
 }
 
 /// Which items a write answers with.

@@ -122,7 +122,10 @@ impl ItemRequest {
 
     /// Whether it stores no item, and so lets a full disk recover.
     pub fn only_deletes(&self) -> bool {
-        let stores_nothing = |write: &Write| matches!(write.action, Action::Delete | Action::Check);
+        let stores_nothing = |write: &Write| match &write.action {
+            Action::Replace(replacement) => replacement.item.is_none(),
+            action => matches!(action, Action::Delete | Action::Check),
+        };
         match self {
             ItemRequest::Write(write) => stores_nothing(write),
             ItemRequest::Transact(step) => {
@@ -150,7 +153,7 @@ impl ItemRequest {
 
 /// The size of the item that a write puts; 0 for other actions.
 pub fn put_bytes_of(write: &Write) -> usize {
-    if let Action::Put(item) = &write.action { item_bytes(item) } else { 0 }
+    write.action.item().map_or(0, item_bytes)
 }
 
 /// Where a request goes.

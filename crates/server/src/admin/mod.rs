@@ -42,6 +42,7 @@ use meridian_api::Sender;
 use meridian_api::identities::KnownKey;
 use meridian_client::Secret;
 use meridian_client::tls::Role;
+use meridian_control::region::BulkCaller;
 use meridian_transport::Switch;
 use meridian_wire::ApiError;
 pub use nonces::NonceRule;
@@ -350,9 +351,10 @@ impl AdminEdge {
         if let Some(call) = call
             && parameters.to_string().len() <= PARAMETERS_BYTES_MAX
         {
-            call.entry.parameters = Some(parameters.clone()).filter(|all| !all.is_null());
+            call.entry.parameters =
+                Some(without_item_data(parameters.clone())).filter(|all| !all.is_null());
         }
-        Ok(self.carry_out(head, &parameters, caller, signed.map(|signed| signed.key)).await)
+        Ok(self.carry_out(head, &parameters, caller, signed).await)
     }
 
     /// Does what is asked, as far as the access key may that signed it. Without one, everything may be done.
@@ -361,14 +363,23 @@ impl AdminEdge {
         head: &Parts,
         body: &Value,
         caller: Caller,
-        key: Option<Arc<KnownKey>>,
+        signed: Option<Signed>,
     ) -> HttpResponse {
-        let action = action(&head.method, &head.uri, body);
-        if let (Some(key), Ok(action)) = (&key, &action)
+        let mut action = action(&head.method, &head.uri, body);
+        if let (Some(Signed { key, .. }), Ok(action)) = (&signed, &action)
             && let Some(refusal) =
                 not_allowed(key, action).or_else(|| self.hides_keys(key, caller, action))
         {
             return refusal;
+        }
+        if let Ok(Action::Call(AdminCall::Rewind { caller: signer, .. })) = &mut action {
+            let Origin { address, is_encrypted } = caller.into();
+            *signer = signed.map(|Signed { access_key, .. }| BulkCaller {
+                access_key,
+                address,
+                is_encrypted,
+                require_s3_permissions: false,
+            });
         }
         match action {
             Ok(Action::BlackHole(on)) => self.black_hole(on),
@@ -450,6 +461,17 @@ fn noted(
     call
 }
 
+/// Removes the parameters of a rewind that can contain keys or values.
+fn without_item_data(mut parameters: Value) -> Value {
+    if let Value::Object(fields) = &mut parameters {
+        fields.retain(|name, _| name != "values" && name != "after");
+        if let Some(rewind) = fields.get_mut("rewind") {
+            *rewind = without_item_data(rewind.take());
+        }
+    }
+    parameters
+}
+
 /// Reads a JSON body; an empty one is `null`.
 pub(crate) async fn read_json(body: Incoming) -> Result<Value, HttpResponse> {
     let bytes = read_bytes(body).await?;
@@ -488,6 +510,7 @@ fn refused(refusal: &AdminError) -> HttpResponse {
         }
         AdminError::Invalid(_) | AdminError::TimeNotArchived(_) => StatusCode::BAD_REQUEST,
         AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. } => StatusCode::CONFLICT,
+        AdminError::Forbidden(_) => StatusCode::FORBIDDEN,
         AdminError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     json(status, &refusal.to_response().to_json())

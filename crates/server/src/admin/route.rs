@@ -4,7 +4,9 @@ mod identities;
 
 use super::faults::FaultCall;
 use http::{Method, Uri};
-use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind, TriggerCall};
+use meridian_admin::backend::{
+    AdminCall, ArchivedSource, IdentityCall, RestoreKind, RewindCall, TriggerCall,
+};
 use meridian_admin::notice::Notices;
 use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
@@ -103,6 +105,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
                 named.ok_or_else(|| invalid("`region` and `number` are required"))?;
             AdminCall::RestoreJob { id: RestoreJobId { region, number }, acknowledge: false }
         }
+        ["admin", "rewind", id] => AdminCall::RewindProgress { id: id.to_owned() },
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
         ["admin", "conflicts", table] => AdminCall::Conflicts { table: table.to_owned() },
         ["admin", "digest", table] => {
@@ -134,6 +137,7 @@ fn partition(query: &Query<'_>) -> Result<u64, Unroutable> {
 
 fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
     let node = || NodeRequest::from_json(body).map(|request| request.node);
+    let rewind = |call| AdminCall::Rewind { call: Box::new(call), caller: None };
     Ok(match *path {
         ["admin", "cluster", "init"] => {
             let InitRequest { nodes } = Body::from_json(body)?;
@@ -202,6 +206,9 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             DropRequest { table, force: false } => AdminCall::TableDrop { table },
             DropRequest { table, force: true } => AdminCall::TableForceDrop { table },
         },
+        ["admin", "rewinds", "preview"] => rewind(RewindCall::Preview(Body::from_json(body)?)),
+        ["admin", "rewinds", "start"] => rewind(RewindCall::Start(Body::from_json(body)?)),
+        ["admin", "rewinds", "left"] => rewind(RewindCall::Left(Body::from_json(body)?)),
         ["admin", "table", "set-rpo"] => set_rpo(body)?,
         ["admin", "table", "move"] => {
             AdminCall::TableMove(with_field(body, "write_region", "lets every region write")?)

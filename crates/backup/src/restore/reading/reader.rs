@@ -17,8 +17,8 @@ use crate::objects::{OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged};
 use crate::workspace::Reservation;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use meridian_archive::{
-    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan,
-    RunMerge,
+    ArchiveError, Arrival, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part,
+    RestorePlan, RunMerge,
 };
 use meridian_base::boxed;
 use meridian_runtime as rt;
@@ -65,18 +65,35 @@ impl<'a> PartitionReader<'a> {
 
     /// Reads what was written in a period, which ends in the lifetime of the part: see
     /// [`KeyHistory::into_difference`]. Waits until memory is available.
-    ///
-    /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
-    /// a while.
-    #[boxed]
     pub async fn between(
         objects: &'a Objects,
         part: &Part,
         period_ms: Range<u64>,
     ) -> Result<Self, ObjectError> {
+        Self::open(objects, part, period_ms, None).await
+    }
+
+    /// See [`Fold::last_arrival`]. It is known before the first batch is read.
+    pub fn last_arrival(&self) -> Option<Arrival> {
+        self.fold.last_arrival()
+    }
+
+    /// As [`PartitionReader::between`]. With `rewind_ms`, it reads up to that time: see [`Fold::rewinding`].
+    ///
+    /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
+    /// a while.
+    #[boxed]
+    pub async fn open(
+        objects: &'a Objects,
+        part: &Part,
+        period_ms: Range<u64>,
+        rewind_ms: Option<u64>,
+    ) -> Result<Self, ObjectError> {
         let memory = objects.workspace().reserve_for_reader().await;
-        let (before_ms, last_ms) =
-            (period_ms.start.saturating_sub(1), period_ms.end.saturating_sub(1));
+        let (before_ms, last_ms) = (
+            period_ms.start.saturating_sub(1),
+            rewind_ms.unwrap_or(period_ms.end.saturating_sub(1)),
+        );
         let mut listings = Listings::of(objects, part, (before_ms, last_ms)).await?;
         let mut damaged = None;
         loop {
@@ -87,6 +104,9 @@ impl<'a> PartitionReader<'a> {
             }
             let plan = plans.first().expect("a part has a plan or an error");
             let mut fold = Fold::between(plan.base, period_ms.clone()).within(part.wanted.clone());
+            if let Some(read_ms) = rewind_ms {
+                fold = fold.rewinding(read_ms);
+            }
             match fold_segments(objects, &listings, &plans, &mut fold).await? {
                 Ok(changes) => {
                     let runs = match &changes {

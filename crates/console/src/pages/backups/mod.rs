@@ -5,6 +5,7 @@
 pub mod forms;
 pub mod progress;
 mod protection;
+pub mod rewind;
 
 use super::format::{self, known};
 use super::layout::{Page, Section};
@@ -133,7 +134,10 @@ fn timeline(
                     }
                 }
                 td.actions { div.row {
-                    @if window(response).is_some() { a.button href=(link("/backups/restore", &fields)) { "Restore" span.unseen { " " (table) } } }
+                    @if window(response).is_some() {
+                        a.button href=(link("/backups/restore", &fields)) { "Restore" span.unseen { " " (table) } }
+                        a.button href=(link("/backups/rewind", &fields)) { "Rewind" span.unseen { " " (table) } }
+                    }
                     @else if response.is_ok() { (action_form(visit, "enable-recovery", &fields, html! { button { "Enable recovery" span.unseen { " for " (table) } } })) }
                     @if response.is_ok() { a.button href=(link("/backups/new", &fields)) { "Back up" span.unseen { " " (table) } } }
                 } }

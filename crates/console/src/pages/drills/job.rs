@@ -3,6 +3,7 @@
 //! Tested by `tests/console`.
 
 use crate::jobs::{Job, Kind};
+use crate::pages::backups::rewind;
 use crate::pages::charts::{self, WIDE};
 use crate::pages::format;
 use crate::pages::layout::{Page, Section};
@@ -38,6 +39,7 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
                 section.card { h2 { "Timeline" } (timeline(visit, &job)) (story(&job)) }
             } @else {
                 (result(&job))
+                (rewound_items(&job))
             }
             (log(&job))
         }
@@ -151,6 +153,14 @@ fn result(job: &Job) -> Markup {
             }
             p { @if fields.contains_key("stranded") { a href="/replication#stranded" { "See the stranded writes" } } @else { a href="/" { "Back to the overview" } } }
         }
+    }
+}
+
+fn rewound_items(job: &Job) -> Markup {
+    let progress = job.progress.borrow();
+    match (&job.about.kind, &progress.end) {
+        (Kind::Rewind(review), Some(end)) => rewind::items(&end.output, review.as_deref()),
+        _ => html! {},
     }
 }
 

@@ -143,6 +143,7 @@ impl RegionState {
             Command::Export(command) => self.export(command),
             Command::Import(command) => self.import(command),
             Command::BulkPut(command) => self.change_bulk_put(command),
+            Command::Rewind(command) => self.change_rewind(command),
             Command::AbortIndex { table, index, at_ms } => self.abort_index(*table, *index, *at_ms),
             Command::Note(note) => self.note_operation(note),
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),

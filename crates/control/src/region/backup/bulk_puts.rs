@@ -212,8 +212,10 @@ impl RegionState {
         self.bulk_puts.values().filter(|record| record.ended_ms.is_none())
     }
 
+    /// A rewind counts as one, because all jobs of a table share its fence.
     pub fn check_no_bulk_put(&self, table: TableId) -> Result<(), Refusal> {
-        let is_running = self.unfinished_bulk_puts().any(|record| record.table == table);
+        let is_running = self.unfinished_bulk_puts().any(|record| record.table == table)
+            || self.unfinished_rewinds().any(|record| record.plan.table == table);
         if is_running { Err(Refusal::BulkPutRunning) } else { Ok(()) }
     }
 

@@ -1,4 +1,4 @@
-//! The records of backups, restores, exports, imports and bulk puts.
+//! The records of backups, restores, exports, imports, bulk puts and rewinds.
 
 #[cfg(test)]
 mod backup_tests;
@@ -12,4 +12,5 @@ pub(super) mod restore_jobs;
 #[cfg(test)]
 mod restore_tests;
 pub(super) mod restores;
+pub(super) mod rewinds;
 pub(super) mod runs;

@@ -197,7 +197,7 @@ fn exported_from_ms(export: &ExportRecord) -> u64 {
 }
 
 impl RegionState {
-    /// The restores and exports under way that read a table's history.
+    /// The restores, exports and rewinds under way that read a table's history.
     pub fn history_reads(&self, table: TableId) -> impl Iterator<Item = HistoryRead> {
         let restores = self.tables.values().filter_map(|table| table.restore.as_ref());
         let restores = restores
@@ -207,7 +207,11 @@ impl RegionState {
         let exports = exports
             .filter(move |one| one.table == table && one.ended.is_none())
             .map(|one| HistoryRead { from_ms: exported_from_ms(one), gets_on: true });
-        restores.chain(exports)
+        let rewinds = self
+            .unfinished_rewinds()
+            .filter(move |one| one.plan.table == table)
+            .map(|one| HistoryRead { from_ms: one.plan.to_ms, gets_on: true });
+        restores.chain(exports).chain(rewinds)
     }
 
     pub(crate) fn partition_restored(

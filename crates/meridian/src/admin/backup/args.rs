@@ -152,7 +152,7 @@ pub struct VerifyArgs {
 const SECONDS_END: u64 = 253_402_300_800;
 
 /// A time as RFC 3339 writes it, or in seconds since the Unix epoch; ms since then.
-fn moment(text: &str) -> Result<u64, String> {
+pub(in crate::admin) fn moment(text: &str) -> Result<u64, String> {
     let ms = match text.parse::<u64>() {
         Ok(seconds) if seconds < SECONDS_END => Some(seconds * 1000),
         _ => written_ms(text),

@@ -1,12 +1,19 @@
 //! The arguments of `meridian admin table`.
 
-use clap::{ArgGroup, Subcommand};
+use crate::admin::backup::args::moment;
+use clap::{ArgGroup, Args, Subcommand};
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_drill::cli::durations::span;
+use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Tables.
 #[derive(Debug, Subcommand)]
 pub enum TableCommand {
+    /// Undo the changes of a period in a live table, also a global one.
+    ///
+    /// Shows what it would do and asks first. The table needs point-in-time recovery in the region.
+    Rewind(Box<RewindArgs>),
     /// Atomically swap the names of two tables.
     Swap {
         /// Name of the first table.
@@ -81,6 +88,52 @@ pub enum TableCommand {
         /// Name of the table.
         table: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct RewindArgs {
+    /// Name of the table.
+    pub table: String,
+    /// Undo the changes after this time: 2026-11-28T07:30:59Z, 2026-11-28T08:30:59+01:00, or seconds since 1970.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    pub to: u64,
+    /// Keep the changes after this time [default: now].
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    pub until: Option<u64>,
+    /// Rewind only the items that satisfy this key condition, as in a Query.
+    #[arg(long, value_name = "EXPRESSION", visible_alias = "key-condition-expression")]
+    pub key_condition: Option<String>,
+    /// Rewind only the items that satisfied this filter at the end of the period, or before their deletion.
+    #[arg(long, value_name = "EXPRESSION", visible_alias = "filter-expression")]
+    pub filter: Option<String>,
+    /// The attribute names of the expressions, such as {"#s": "status"}.
+    #[arg(long, value_name = "JSON", visible_alias = "expression-attribute-names", value_parser = names)]
+    pub names: Option<BTreeMap<String, String>>,
+    /// The values of the expressions, such as {":v": {"S": "text"}}.
+    #[arg(long, value_name = "JSON", visible_alias = "expression-attribute-values", value_parser = values)]
+    pub values: Option<BTreeMap<String, Value>>,
+    /// Also rewind the items that were changed again after the period. Those changes are lost.
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Write at most this many items per second.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub rate: Option<u64>,
+    /// Show what would be done, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+}
+
+fn names(text: &str) -> Result<BTreeMap<String, String>, String> {
+    serde_json::from_str(text)
+        .map_err(|error| format!(r##"{error}; write an object such as {{"#s": "status"}}"##))
+}
+
+fn values(text: &str) -> Result<BTreeMap<String, Value>, String> {
+    serde_json::from_str(text)
+        .map_err(|error| format!(r#"{error}; write an object such as {{":v": {{"S": "text"}}}}"#))
 }
 
 /// An RPO limit, or none for `off`.

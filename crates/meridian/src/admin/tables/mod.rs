@@ -1,8 +1,11 @@
-//! `admin table`: moves traffic, sets RPO limits, renames tables and discards unwanted restored ones.
+//! `admin table`: moves traffic, sets RPO limits, rewinds and renames tables and discards unwanted restored ones.
 
 pub(super) mod args;
+mod rewind;
 
 use super::ask::Cluster;
+use super::show;
+use crate::output;
 use args::TableCommand;
 use meridian_admin::types::{
     DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery, SetRpoRequest,
@@ -10,6 +13,7 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -17,8 +21,13 @@ use std::time::Duration;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Result<Value> {
-    match command {
+pub(super) async fn run(
+    cluster: &Cluster,
+    command: &TableCommand,
+    shell: &Shell,
+) -> anyhow::Result<()> {
+    let answer = match command {
+        TableCommand::Rewind(args) => return rewind::run(cluster.only()?, args, shell).await,
         TableCommand::Swap { first, second } => swap(cluster.only()?, first, second).await,
         TableCommand::Drop { table, force } => {
             let call = calls::drop_table(&DropRequest { table: table.clone(), force: *force });
@@ -50,7 +59,9 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
         TableCommand::Routes => Ok(
             json!({"table_routes": cluster.regions(&RegionsQuery::default()).await?.table_routes}),
         ),
-    }
+    };
+    output::result(shell.output, &answer?, show::text);
+    Ok(())
 }
 
 /// Sets the limit, and waits until every node of the table's regions enforces it.

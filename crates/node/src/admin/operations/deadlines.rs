@@ -268,7 +268,10 @@ async fn give_up(node: &Node, Entry { operation, cancellation, .. }: Entry, dead
 
 /// These queue for `backup_memory_bytes` and for the rate limit of restores.
 fn uses_restore_memory(kind: Kind) -> bool {
-    matches!(kind, Kind::Restore | Kind::RebuildArchive | Kind::VerifyBackup | Kind::Export)
+    matches!(
+        kind,
+        Kind::Restore | Kind::RebuildArchive | Kind::VerifyBackup | Kind::Export | Kind::Rewind
+    )
 }
 
 /// An outage that an operation has to wait for.

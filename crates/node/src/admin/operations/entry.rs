@@ -44,6 +44,7 @@ kinds! {
     Export = "export",
     Import = "import",
     BulkPut = "bulk-put",
+    Rewind = "rewind",
     Restore = "restore",
     RebuildArchive = "rebuild-archive",
     VerifyBackup = "verify-backup",
@@ -73,6 +74,7 @@ pub(super) enum Cancellation {
     Export(JobId),
     Import(JobId),
     BulkPut(JobId),
+    Rewind(JobId),
     RestoreJob(u64),
     TableSplit {
         table: TableId,

@@ -1,5 +1,5 @@
 //! The long operations that have records of their own in a region: backups and their copies, exports, imports, bulk
-//! puts and restore jobs.
+//! puts, rewinds and restore jobs.
 //!
 //! Tested by `cluster_tests/cancellation`.
 
@@ -9,7 +9,7 @@ use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{
     BackupKind, BackupRecord, BulkRecord, ExportOutcome, ExportRecord, Failure, ImportRecord,
-    RegionState, RestoreJob, RestorePurpose, RestoreStep,
+    RegionState, RestoreJob, RestorePurpose, RestoreStep, RewindRecord,
 };
 
 pub(super) fn of_jobs(state: &RegionState, level: FeatureLevel) -> Vec<Entry> {
@@ -26,6 +26,7 @@ pub(super) fn of_jobs(state: &RegionState, level: FeatureLevel) -> Vec<Entry> {
         entries.iter_mut().for_each(|entry| entry.cancellation = Err(error.to_string()));
     }
     entries.extend(state.bulk_puts().values().map(|it| of_bulk_put(region, it)));
+    entries.extend(state.rewinds().map(|it| of_rewind(region, it)));
     entries.extend(state.restore_jobs().filter_map(|job| of_restore_job(state, job)));
     entries
 }
@@ -114,6 +115,14 @@ fn of_bulk_put(region: &str, record: &BulkRecord) -> Entry {
     Entry::new(Kind::BulkPut, region, &id.to_string(), progress, Ok(Cancellation::BulkPut(id)))
         .watched(Watch { gives_up: !record.is_stopping(), ..watch })
         .timed(id.at_ms, record.ended_ms.map(|at_ms| (at_ms, end)))
+}
+
+fn of_rewind(region: &str, record: &RewindRecord) -> Entry {
+    let (id, cancellation) = (record.id, Ok(Cancellation::Rewind(record.id)));
+    let watch = Watch::of_table(record.plan.table, 0, 0, Measure::Steps(id));
+    Entry::new(Kind::Rewind, region, &id.to_string(), record.summary(), cancellation)
+        .watched(Watch { gives_up: record.failure.is_none(), ..watch })
+        .timed(id.at_ms, record.end())
 }
 
 fn of_restore_job(state: &RegionState, job: &RestoreJob) -> Option<Entry> {

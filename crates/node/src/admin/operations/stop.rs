@@ -11,7 +11,8 @@ use meridian_control::global::{self, Refusal};
 use meridian_control::node::Intent;
 use meridian_control::region::{
     BackupCommand, BulkCommand, Command, EarlyEnd, ExportCommand, Failure, ImportCommand,
-    IndexChange, OperationNote, RestoreJobChange, RunCommand, TableSettings, TableSplitChange,
+    IndexChange, OperationNote, RestoreJobChange, RewindCommand, RunCommand, TableSettings,
+    TableSplitChange,
 };
 use meridian_replica::errors::{refused, unavailable};
 
@@ -98,6 +99,7 @@ async fn execute(
             Command::BulkPut(BulkCommand::Cancel { id })
         }
         Cancellation::BulkPut(id) => Command::BulkPut(BulkCommand::Abort { id, failure }),
+        Cancellation::Rewind(id) => Command::Rewind(RewindCommand::Abort { id, failure }),
         Cancellation::RestoreJob(number) => Command::RestoreJob {
             number,
             change: RestoreJobChange::Abort { now_ms: at_ms, outcome },

@@ -13,6 +13,7 @@ pub(crate) mod jobs;
 pub(crate) mod plans;
 pub(crate) mod restore_jobs;
 pub(crate) mod restore_progress;
+mod rewinds;
 pub(crate) mod sizing;
 pub(crate) mod splits;
 pub(crate) mod store_faults;

@@ -71,7 +71,9 @@ fn phases(kind: Kind) -> Vec<Phase> {
         // - `a_conversion_is_cancelled_before_and_while_the_regions_join`
         // - `a_reversal_that_waits_for_the_former_leader_of_its_keeper_is_cancelled`
         // - `groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_again`
-        Kind::MoveTables | Kind::Convert => Vec::new(),
+        // In `backup/rewinds/lifecycle.rs`:
+        // - `a_rewind_is_cancelled_while_it_is_queued_and_while_it_writes`
+        Kind::MoveTables | Kind::Convert | Kind::Rewind => Vec::new(),
     }
 }
 

@@ -21,8 +21,8 @@ use meridian_partition::transact::{Blame, Place, Token, TokenRecord, TransactId,
 use meridian_partition::vectors::{Cost, Hit, Query, SearchPage, SearchRequest};
 use meridian_partition::{
     Action, ChangeRecord, Done, Freeze, Get, GetOutcome, IndexBatch, IndexEntry, IndexRead, Page,
-    PageRequest, Refusal, Replicated, ReplicatedOutcome, Returns, StrandedOutcome, Transact,
-    TransactAnswer, Write, WriteOutcome,
+    PageRequest, Refusal, Replacement, Replicated, ReplicatedOutcome, Returns, StrandedOutcome,
+    Transact, TransactAnswer, Write, WriteOutcome,
 };
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -92,6 +92,11 @@ fn writes() -> Vec<Write> {
         Write { returns: returns(false, false, true), ..write(Action::UpdateExisting(update())) },
         write(Action::Delete),
         Write { condition: Some(condition()), ..write(Action::Check) },
+        write(Action::Replace(Box::new(Replacement {
+            item: Some(item("a")),
+            version: version(),
+            is_of_delete: true,
+        }))),
     ]
 }
 
@@ -274,6 +279,7 @@ fn every_item_request_has_a_sample() {
         Action::UpdateExisting(_),
         Action::Delete,
         Action::Check,
+        Action::Replace(_),
     );
     assert_every_variant!(
         transaction_steps(),

@@ -1,0 +1,283 @@
+//! The admin calls that preview, start and follow a rewind, and list the items that it leaves alone.
+//!
+//! Previews and lists are derived from the archive on request, so that no key is stored for them.
+//!
+//! Tested by `cluster_tests/backup/rewinds` of `meridian-node`.
+
+use super::history::{History, STATE_UNKNOWN, Times, state_unknown, time};
+use super::host::Host;
+use super::selection::{INVALID, Outcome, Selection, decoded};
+use crate::archive::Archive;
+use crate::jobs::Stop;
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminError, RewindCall};
+use meridian_admin::types::{
+    LeftItem, LeftItems, LeftItemsRequest, OperationState, Rewind, RewindAction, RewindExample,
+    RewindPreview, RewindRequest,
+};
+use meridian_archive::{Step, Undo};
+use meridian_base::{boxed, hex};
+use meridian_control::feature_level::Feature;
+use meridian_control::region::{
+    BulkCaller, Command, JobId, Refusal, RewindCommand, RewindCounts, RewindPlan, TableRecord,
+};
+use meridian_model::KeyRange;
+use meridian_replica::context::NodeContext;
+use meridian_replica::errors::refused;
+use serde_json::Value;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The expressions with their names and values, which the region group stores.
+const FILTER_BYTES_MAX: usize = 64 << 10;
+const EXAMPLES_PER_ACTION: usize = 3;
+/// The approximate size of a page of left items.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+const LEFT_ITEM_OVERHEAD_BYTES: usize = 64;
+const CHANGED_LATER: &str = "changed after the period";
+
+impl From<Stop> for AdminError {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Again(message) => AdminError::Unavailable(message),
+            Stop::Failed(failure) => match failure.code.as_str() {
+                INVALID => AdminError::Invalid(failure.message),
+                STATE_UNKNOWN => AdminError::TimeNotArchived(failure.message),
+                "AccessDenied" => AdminError::Forbidden(failure.message),
+                _ => AdminError::Refused(failure.message),
+            },
+        }
+    }
+}
+
+#[boxed]
+pub async fn call(
+    node: &Archive,
+    host: &dyn Host,
+    call: RewindCall,
+    caller: Option<BulkCaller>,
+) -> Result<Value, AdminError> {
+    let request = match &call {
+        RewindCall::Preview(request) | RewindCall::Start(request) => request,
+        RewindCall::Left(left) => &left.rewind,
+    };
+    let allowed = node.feature_level().require(Feature::Rewind);
+    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+    node.await_region_quorum().await?;
+    if let Some(caller) = &caller {
+        host.authorize_rewind(&request.table, caller).await?;
+    }
+    let prepared = Prepared::new(node, host, request).await?;
+    Ok(match &call {
+        RewindCall::Preview(_) => prepared.preview(host).await?.to_json(),
+        RewindCall::Start(request) => prepared.start(request, caller).await?.to_json(),
+        RewindCall::Left(request) => prepared.left(request).await?.to_json(),
+    })
+}
+
+#[boxed]
+pub async fn progress(node: &Archive, id: &str) -> Result<Rewind, AdminError> {
+    let state = node.await_region_quorum().await?;
+    let record = id.parse().ok().and_then(|id| state.rewind(id)).ok_or_else(|| {
+        AdminError::NotFound(format!(
+            "region {} has no rewind {id}; see `meridian admin operations`",
+            state.name()
+        ))
+    })?;
+    let (outcome, failure) = OperationState::of(record.end().as_ref());
+    Ok(Rewind {
+        id: id.to_owned(),
+        operation: format!("rewind/{}/{id}", state.name()),
+        table: record.plan.table_name.clone(),
+        state: outcome,
+        progress: failure.unwrap_or_else(|| record.summary()),
+        to_ms: record.plan.to_ms,
+        until_ms: record.plan.until_ms,
+        started_ms: record.id.at_ms,
+        ended_ms: record.ended_ms,
+        counts: record.progress.counts.into(),
+    })
+}
+
+/// The end of the period, if the request is valid.
+fn validate(request: &RewindRequest, now_ms: u64) -> Result<u64, AdminError> {
+    let (to_ms, until_ms) = (request.to_ms, request.until_ms.unwrap_or(now_ms));
+    let problem = if to_ms.max(until_ms) > now_ms {
+        let latest = time(to_ms.max(until_ms));
+        format!(
+            "{latest} is in the future, because it is now {}; check the time zone",
+            time(now_ms)
+        )
+    } else if until_ms <= to_ms {
+        format!("the period must end after {}, and not at {}", time(to_ms), time(until_ms))
+    } else if request.items_per_s_max == Some(0) {
+        "`items_per_s_max` must be at least 1".to_owned()
+    } else if request.filter_specification().is_some_and(|it| it.len() > FILTER_BYTES_MAX) {
+        format!(
+            "the expressions and their values exceed {FILTER_BYTES_MAX} bytes; divide the rewind"
+        )
+    } else {
+        return Ok(until_ms);
+    };
+    Err(AdminError::Invalid(problem))
+}
+
+/// A valid request, whose history is archived up to the time of `id`.
+struct Prepared<'a> {
+    node: &'a Archive,
+    table: Arc<TableRecord>,
+    selection: Selection,
+    history: History,
+    id: JobId,
+    until_ms: u64,
+}
+
+impl<'a> Prepared<'a> {
+    async fn new(
+        node: &'a Archive,
+        host: &dyn Host,
+        request: &RewindRequest,
+    ) -> Result<Prepared<'a>, AdminError> {
+        let name = &request.table;
+        let table = node.visible_table(name).ok_or_else(|| AdminError::no_table(name))?;
+        if table.own.lacks_policy() {
+            return Err(AdminError::Refused(format!(
+                "table {name} lacks its resource policy; put one, or run `meridian admin table waive`"
+            )));
+        }
+        if !table.serves() {
+            let status = table.status;
+            return Err(AdminError::Refused(format!("table {name} is {status:?}, and not Active")));
+        }
+        let until_ms = validate(request, node.options.clock.now_ms())?;
+        let filter = request.filter_specification();
+        let selection = Selection::new(&table, filter.as_deref(), request.overwrite)?;
+        if let Some(ms) = host.await_earlier_writes(&table).await.filter(|ms| *ms < until_ms) {
+            let reason = format!(
+                "it has the writes of other regions only up to {}, and waits for those that are not marked \
+                 Lost (see `meridian admin lag`)",
+                time(ms)
+            );
+            return Err(state_unknown(node, &table, until_ms, &reason, None).into());
+        }
+        let id = node.next_job();
+        let times = Times { to_ms: request.to_ms, until_ms, read_ms: id.at_ms };
+        let history = History::open(node, &table, times).await?;
+        Ok(Prepared { node, table, selection, history, id, until_ms })
+    }
+
+    fn outcome(&self, undo: &Undo) -> Result<Outcome, Stop> {
+        Ok(self.selection.decide(&self.table, undo, self.id.at_ms)?.0)
+    }
+
+    async fn preview(&self, host: &dyn Host) -> Result<RewindPreview, Stop> {
+        self.history.check_known(self.node, host, &self.table, &self.selection, &|| ()).await?;
+        let (mut counts, mut examples) = (RewindCounts::default(), Vec::new());
+        for part in self.history.parts_within(&self.selection.range) {
+            let mut reader = self.history.read(&part).await?;
+            while let Some(batch) = reader.next_batch().await? {
+                for undo in self.selection.select(batch)? {
+                    let outcome = self.outcome(&undo)?;
+                    outcome.count(&mut counts);
+                    if let Outcome::Written(step) = outcome {
+                        self.add_example(&mut examples, step, &undo)?;
+                    }
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(RewindPreview { until_ms: self.until_ms, counts: counts.into(), examples })
+    }
+
+    fn add_example(
+        &self,
+        examples: &mut Vec<RewindExample>,
+        step: Step,
+        undo: &Undo,
+    ) -> Result<(), Stop> {
+        let action = match step {
+            Step::Restore => RewindAction::Restore,
+            Step::Recreate => RewindAction::Recreate,
+            Step::Delete => RewindAction::Delete,
+        };
+        if examples.iter().filter(|it| it.action == action).count() < EXAMPLES_PER_ACTION {
+            examples.push(RewindExample {
+                action,
+                key: self.node.key_json(self.table.id, &undo.key),
+                current: decoded(undo.current())?.as_ref().map(NodeContext::item_json),
+                rewound: decoded(undo.old.as_ref())?.as_ref().map(NodeContext::item_json),
+            });
+        }
+        Ok(())
+    }
+
+    async fn left(&self, request: &LeftItemsRequest) -> Result<LeftItems, Stop> {
+        if request.rewind.until_ms.is_none() {
+            return Err(Stop::failed(INVALID, "`rewind.until_ms` is required"));
+        }
+        let start = match request.after.as_deref().map(hex::decode) {
+            None => Bound::Unbounded,
+            Some(Some(key)) => Bound::Excluded(key),
+            Some(None) => return Err(Stop::failed(INVALID, "`after` is not the `next` of a page")),
+        };
+        let rest = KeyRange::of_bounds(&start, &Bound::Unbounded);
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        for part in self.history.parts_within(&self.selection.range.intersection(&rest)) {
+            let mut reader = self.history.read(&part).await?;
+            while let Some(batch) = reader.next_batch().await? {
+                for undo in self.selection.select(batch)? {
+                    let reason = match self.outcome(&undo)? {
+                        _ if request.started_ms.is_some_and(|ms| undo.was_rewound_after(ms)) => {
+                            continue;
+                        }
+                        Outcome::ChangedLater => CHANGED_LATER.to_owned(),
+                        Outcome::Invalid(reason) => reason,
+                        Outcome::Written(_) | Outcome::Unneeded | Outcome::Expired => continue,
+                    };
+                    bytes += undo.key.len() + reason.len() + LEFT_ITEM_OVERHEAD_BYTES;
+                    items.push(LeftItem {
+                        key: self.node.key_json(self.table.id, &undo.key),
+                        reason,
+                    });
+                    if bytes >= PAGE_BYTES_MAX {
+                        return Ok(LeftItems { items, next: Some(hex::encode(&undo.key)) });
+                    }
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(LeftItems { items, next: None })
+    }
+
+    async fn start(
+        &self,
+        request: &RewindRequest,
+        caller: Option<BulkCaller>,
+    ) -> Result<Rewind, AdminError> {
+        let (id, name) = (self.id, &self.table.name);
+        let sealed_filter = match request.filter_specification() {
+            Some(filter) => Some(self.history.seal_filter(id, &filter).await?),
+            None => None,
+        };
+        let plan = Box::new(RewindPlan {
+            table: self.table.id,
+            table_name: name.clone(),
+            to_ms: request.to_ms,
+            until_ms: self.until_ms,
+            sealed_filter,
+            overwrites: request.overwrite,
+            items_per_s_max: request.items_per_s_max,
+            caller,
+        });
+        let command = Command::Rewind(RewindCommand::Start { id, plan });
+        let result = self.node.control.region(&command).await;
+        if matches!(result, Ok(Err(Refusal::BulkPutRunning))) {
+            return Err(AdminError::Refused(format!(
+                "a rewind or bulk put of table {name} is running; wait for it or cancel it, see \
+                 `meridian admin operations`"
+            )));
+        }
+        refused(result)?;
+        progress(self.node, &id.to_string()).await
+    }
+}

@@ -1,0 +1,189 @@
+//! The archived history of a table for a rewind, and the refusal of one that does not show the old state.
+//!
+//! Tested by `cluster_tests/backup/rewinds` of `meridian-node`.
+
+use super::doubts::Doubts;
+use super::host::Host;
+use super::selection::Selection;
+use crate::archive::Archive;
+use crate::jobs::Stop;
+use crate::objects::Objects;
+use crate::restore::reading::PartitionReader;
+use meridian_archive::{Arrival, Part, Subject};
+use meridian_base::hex;
+use meridian_control::global::RegionStatus;
+use meridian_control::region::{JobId, TableRecord};
+use meridian_control::table::ReplicaStatus;
+use meridian_control::time::iso_label;
+use meridian_model::KeyRange;
+use meridian_runtime as rt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The `Failure::code` if the region does not know the state at the start of the period.
+pub const STATE_UNKNOWN: &str = "StateUnknown";
+/// How long the archive may take to catch up, in addition to [`UPLOAD_INTERVALS_MAX`] of its intervals.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+const UPLOAD_INTERVALS_MAX: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy)]
+pub struct Times {
+    pub to_ms: u64,
+    pub until_ms: u64,
+    /// The last commit time that is read.
+    pub read_ms: u64,
+}
+
+pub struct History {
+    objects: Arc<Objects>,
+    /// In key order.
+    pub parts: Vec<Part>,
+    times: Times,
+}
+
+pub fn time(ms: u64) -> String {
+    format!("{}Z", iso_label(ms))
+}
+
+impl History {
+    /// Waits until the archive has reached `times.read_ms`.
+    pub async fn open(node: &Archive, table: &TableRecord, times: Times) -> Result<Self, Stop> {
+        let unknown = |reason: String| state_unknown(node, table, times.to_ms, &reason, None);
+        if node.control.region_state().is_incomplete(table) {
+            return Err(unknown("its replica is being backfilled".to_owned()));
+        }
+        let Some(recovery) = table.own.recovery else {
+            return Err(unknown("point-in-time recovery is not enabled".to_owned()));
+        };
+        let deadline = rt::now() + ARCHIVE_TIMEOUT + node.upload_interval() * UPLOAD_INTERVALS_MAX;
+        loop {
+            let window = node.restorable(table).await;
+            let window = window.map_err(|_| Stop::again("cannot read the archive; see the log"))?;
+            let earliest_ms = window.map_or(recovery.since_ms, |it| it.earliest_ms);
+            if earliest_ms > times.to_ms {
+                return Err(unknown(format!("its history begins at {}", time(earliest_ms))));
+            }
+            if window.is_some_and(|it| it.latest_ms >= times.read_ms) {
+                break;
+            }
+            if rt::now() >= deadline {
+                return Err(Stop::again(
+                    "the archive has not caught up with the table; see `meridian admin status`",
+                ));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        let objects = node.objects_of(Subject::Table(table.id));
+        let objects = objects.ok_or_else(|| Stop::again("this node has no archive"))?;
+        let history = objects.history(times.read_ms, &KeyRange::full()).await?;
+        let (_, lineage) = history.ok_or_else(|| Stop::again("the archive lacks the table"))?;
+        Ok(History { parts: lineage.parts_at(times.read_ms), objects, times })
+    }
+
+    /// The parts that have keys in a range, limited to those.
+    pub fn parts_within(&self, range: &KeyRange) -> Vec<Part> {
+        self.parts.iter().filter_map(|part| part.clone().within(range)).collect()
+    }
+
+    pub async fn read(&self, part: &Part) -> Result<PartitionReader<'_>, Stop> {
+        let Times { to_ms, until_ms, read_ms } = self.times;
+        Ok(PartitionReader::open(&self.objects, part, to_ms + 1..until_ms + 1, Some(read_ms))
+            .await?)
+    }
+
+    pub async fn seal_filter(&self, id: JobId, filter: &str) -> Result<String, Stop> {
+        Ok(hex::encode(&self.objects.seal_value(&filter_label(id), filter.as_bytes()).await?))
+    }
+
+    pub async fn open_filter(&self, id: JobId, sealed: &str) -> Result<String, Stop> {
+        let sealed = hex::decode(sealed).unwrap_or_default();
+        let plain = self.objects.open_value(&filter_label(id), &sealed).await?;
+        String::from_utf8(plain).map_err(Stop::again)
+    }
+
+    /// Fails if an outage of replication may have hidden the old state of a selected item. Calls `advance` as it reads.
+    pub async fn check_known(
+        &self,
+        node: &Archive,
+        host: &dyn Host,
+        table: &TableRecord,
+        selection: &Selection,
+        advance: &(dyn Fn() + Sync),
+    ) -> Result<(), Stop> {
+        if table.replica_status(&node.options.region).is_none() {
+            return Ok(());
+        }
+        let to_ms = self.times.to_ms;
+        let mut doubts = Doubts::new(to_ms, node.region_id().map_or(0, |id| id.number));
+        // The evidence may be at any key, because regions have different partition maps.
+        for part in &self.parts {
+            let start = part.range.start.clone();
+            let wanted = KeyRange { end: Some(start.clone()), start };
+            if let Some(arrival) = self.read(&Part { wanted, ..part.clone() }).await?.last_arrival()
+            {
+                doubts.add_arrival(arrival);
+            }
+            advance();
+        }
+        for partition in Vec::from_iter(table.retired().chain(table.partitions.iter().copied())) {
+            host.conflicts(partition).await?.into_iter().for_each(|it| doubts.add_conflict(it));
+        }
+        if doubts.is_empty() {
+            return Ok(());
+        }
+        for part in self.parts_within(&selection.range) {
+            let mut reader = self.read(&part).await?;
+            while let Some(batch) = reader.next_batch().await? {
+                let selected = selection.select(batch)?;
+                let doubt = selected.iter().find_map(|it| doubts.about(&it.key, it.received_ms()));
+                if let Some(Arrival { commit_ms, region }) = doubt {
+                    let origin = node.region_name(region);
+                    let reason =
+                        format!("earlier writes of {origin} arrived only at {}", time(commit_ms));
+                    return Err(state_unknown(node, table, to_ms, &reason, Some(&origin)));
+                }
+                advance();
+            }
+        }
+        Ok(())
+    }
+}
+
+fn filter_label(id: JobId) -> String {
+    format!("rewinds/{id}/filter")
+}
+
+/// The refusal, with the regions that may know the state. `origin` made the writes that this region lacked.
+pub fn state_unknown(
+    node: &Archive,
+    table: &TableRecord,
+    at_ms: u64,
+    reason: &str,
+    origin: Option<&str>,
+) -> Stop {
+    let (global, own) = (node.control.global_state(), node.options.region.as_str());
+    let is_suitable = |region: &str, status: ReplicaStatus| {
+        region != own
+            && status == ReplicaStatus::Active
+            && global.has_recovery(table.id, region)
+            && global.regions().get(region).is_some_and(|it| it.status != RegionStatus::Lost)
+    };
+    let replicas = table.global.iter().flat_map(|it| &it.replicas);
+    let suitable = replicas.filter(|(region, status)| is_suitable(region, **status));
+    let mut regions = Vec::from_iter(suitable.map(|(region, _)| region.as_str()));
+    if let Some(origin) = origin.filter(|origin| regions.contains(origin)) {
+        regions = vec![origin];
+    }
+    let advice = if regions.is_empty() {
+        "no other region archives the table, so choose another time or restore a backup".to_owned()
+    } else {
+        format!("rewind it with --in {}, or choose another time", regions.join(" or --in "))
+    };
+    let message = format!(
+        "region {own} does not know the state of table {} at {}, because {reason}; {advice}",
+        table.name,
+        time(at_ms)
+    );
+    Stop::failed(STATE_UNKNOWN, message)
+}

@@ -1,0 +1,78 @@
+//! Rewinds: undo the changes of a period in a live table, with ordinary writes.
+//!
+//! The archive says which keys were written in the period, and what they held before. `calls` previews and starts a
+//! rewind, and the leader of the region group executes it.
+//!
+//! # Invariants
+//!
+//! - Unless the operator asks to overwrite, a write takes effect only on the period's last version of its item.
+//! - No item is written if the region may lack the old state of a selected one.
+//!
+//! Tested by `cluster_tests/backup/rewinds` of `meridian-node`.
+
+mod calls;
+mod doubts;
+mod executor;
+mod history;
+mod host;
+mod selection;
+
+pub use calls::{call, progress};
+pub use host::Host;
+
+use crate::archive::Archive;
+use crate::jobs::JobSteps;
+use async_trait::async_trait;
+use executor::Executor;
+use meridian_control::region::JobId;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::subtasks::Subtasks;
+use meridian_replica::tasks::task::Task;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Rewinds that run at a time. Each holds the memory of a partition reader, which restores and previews need too.
+const RUNNING_MAX: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Rewinds {
+    node: Arc<Archive>,
+    host: Arc<dyn Host>,
+    steps: JobSteps,
+    running: Subtasks<JobId>,
+}
+
+impl Rewinds {
+    pub fn new(node: Arc<Archive>, host: Arc<dyn Host>, steps: JobSteps) -> Self {
+        Rewinds { node, host, steps, running: Subtasks::default() }
+    }
+}
+
+#[async_trait]
+impl RegionTask for Rewinds {
+    fn follows(&self) -> Follows {
+        Follows::Region
+    }
+
+    async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        let state = self.node.control.region_state();
+        let unfinished = state.unfinished_rewinds().map(|record| record.id);
+        let mut wanted = BTreeSet::from_iter(unfinished.filter(|id| self.running.contains(id)));
+        for record in state.unfinished_rewinds() {
+            // A cancellation does not wait for the rewind's turn.
+            if wanted.len() < RUNNING_MAX || record.failure.is_some() {
+                wanted.insert(record.id);
+            }
+        }
+        let next = (!wanted.is_empty()).then_some(POLL_INTERVAL);
+        self.running.reconcile(wanted, |id| {
+            let (node, host) = (Arc::clone(&self.node), Arc::clone(&self.host));
+            let record = state.rewind(*id).expect("it is wanted").clone();
+            let executor = Executor::new(node, host, term, record, self.steps.begin(*id));
+            Task::start_background(executor.run())
+        });
+        Ok(next)
+    }
+}

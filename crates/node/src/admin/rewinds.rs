@@ -1,0 +1,42 @@
+//! Connects rewinds with access keys and replication, which they do not know.
+
+use crate::auth::bulk_puts::check_caller;
+use crate::node::Node;
+use async_trait::async_trait;
+use meridian_api::check_rewind;
+use meridian_backup::jobs::Stop;
+use meridian_backup::jobs::rewind::Host;
+use meridian_base::PartitionId;
+use meridian_control::region::{BulkCaller, TableRecord};
+use meridian_partition::ConflictRecord;
+use meridian_replica::messages::regions::Findings;
+use meridian_replication::watch::holders;
+
+#[async_trait]
+impl Host for Node {
+    async fn authorize_rewind(&self, table: &str, caller: &BulkCaller) -> Result<(), Stop> {
+        let region = &self.options.region;
+        let checked =
+            check_caller(self, caller, |key| check_rewind(self, region, table, caller, key)).await;
+        checked.map_err(|mut stop| {
+            if let Stop::Failed(failure) = &mut stop {
+                failure.message += "; a rewind needs Scan, GetItem, PutItem and DeleteItem on the table, \
+                                    without conditions on keys or attributes";
+            }
+            stop
+        })
+    }
+
+    async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64> {
+        self.replication.await_earlier_writes(table).await
+    }
+
+    async fn conflicts(&self, partition: PartitionId) -> Result<Vec<ConflictRecord>, Stop> {
+        let catalog = self.catalog();
+        let Some(record) = catalog.partition(partition) else { return Ok(Vec::new()) };
+        let holders = holders(&self.replication, record);
+        let found = self.replication.findings(partition, &holders, Findings::Conflicts).await;
+        let records = found.map_err(Stop::Again)?;
+        records.iter().map(|bytes| ConflictRecord::decode(bytes).map_err(Stop::again)).collect()
+    }
+}

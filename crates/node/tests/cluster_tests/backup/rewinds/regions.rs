@@ -1,0 +1,144 @@
+//! Rewinds of global and strong tables, also after outages of replication.
+
+use super::{
+    begin, between, counted, enable_recovery, ended, holds, left, moment, preview, rewind, start,
+    write,
+};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, eventually, pause_replication, put,
+};
+use futures_util::future::join_all;
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::types::{MoveRequest, OperationState, RewindRequest};
+use meridian_api::backend::Backend;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// Longer than the lag that a rewind tolerates.
+const OUTAGE: Duration = Duration::from_millis(2100);
+
+async fn global_table() -> Cluster {
+    let cluster = start(2, |options| options.partitions = 1).await;
+    cluster.add_replica(2).await;
+    join_all(cluster.nodes.iter().map(|node| enable_recovery(node))).await;
+    let (node, table) = (cluster.node(2), cluster.node(2).table("t").unwrap().id);
+    let is_known = async || node.control.global_state().has_recovery(table, "region-1");
+    eventually("the setting is known", is_known).await;
+    cluster
+}
+
+fn pause(cluster: &Cluster, is_paused: bool) {
+    let faults = Vec::from_iter(is_paused.then(|| pause_replication(2)));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&faults));
+}
+
+async fn all_hold(cluster: &Cluster, words: &str) {
+    join_all(cluster.nodes.iter().map(|node| holds(node, words))).await;
+}
+
+async fn is_refused_in_region_2(cluster: &Cluster, request: &RewindRequest, reason: &str) {
+    answered(async || {
+        let error = preview(cluster.node(2), request).await.unwrap_err().to_string();
+        let is_expected = error.contains(reason) && error.contains("--in region-1");
+        if is_expected { Ok(()) } else { Err(error) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_writes_count_at_their_versions_and_a_write_region_is_respected() {
+    let cluster = global_table().await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    pause(&cluster, true);
+    write(first, "a=1 b=1 c=1 d=1").await;
+    let to_ms = moment(first).await;
+    pause(&cluster, false);
+    holds(second, "a=1 b=1 c=1 d=1").await;
+    rt::sleep(OUTAGE).await;
+    write(first, "a=bad b= d=bad").await;
+    write(second, "e=bad").await;
+    let request = between(to_ms, moment(first).await);
+    all_hold(&cluster, "a=bad c=1 d=bad e=bad").await;
+    let to_first = MoveRequest { tables: vec!["t".into()], write_region: Some("region-1".into()) };
+    answered(async || first.call(AdminCall::TableMove(to_first.clone())).await).await;
+
+    second.tasks.set_suspended("rewinds", true);
+    let started = begin(second, &request).await;
+    // The write region evaluates the condition, so this write need not have arrived.
+    pause(&cluster, true);
+    write(first, "d=undelivered").await;
+    second.tasks.set_suspended("rewinds", false);
+    let done = ended(second, &started).await;
+    assert_eq!(counted(done.counts), [1, 1, 1, 1], "{done:?}");
+    pause(&cluster, false);
+    all_hold(&cluster, "a=1 b=1 c=1 d=undelivered").await;
+    assert_eq!(left(second, &request, &done).await, ["d"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_received_coalesced_writes_names_their_origin() {
+    let cluster = global_table().await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    pause(&cluster, true);
+    write(first, "a=1").await;
+    let to_ms = moment(first).await;
+    // More than one batch.
+    for _ in 0..10 {
+        join_all((0..60).map(|_| put(first, "a", "bad"))).await;
+    }
+    let request = between(to_ms, moment(first).await);
+    is_refused_in_region_2(&cluster, &request, "only up to").await;
+    pause(&cluster, false);
+    is_refused_in_region_2(&cluster, &request, "arrived only at").await;
+    let refused = ended(second, &begin(second, &request).await).await;
+    assert_eq!((refused.state, counted(refused.counts)), (OperationState::Failed, [0; 4]));
+
+    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
+    all_hold(&cluster, "a=1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_in_which_the_old_state_lost_a_conflict_or_is_not_archived_names_another() {
+    let cluster = global_table().await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    pause(&cluster, true);
+    write(first, "a=1").await;
+    let to_ms = moment(first).await;
+    write(second, "a=bad").await;
+    let request = between(to_ms, moment(first).await);
+    rt::sleep(OUTAGE).await;
+    pause(&cluster, false);
+    all_hold(&cluster, "a=bad").await;
+    is_refused_in_region_2(&cluster, &request, "arrived only at").await;
+    is_refused_in_region_2(&cluster, &between(1, to_ms), "its history begins").await;
+    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
+    all_hold(&cluster, "a=1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strong_table_is_rewound_from_any_replica() {
+    let cluster = start(3, |options| options.partitions = 1).await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    let others = vec!["region-2".to_owned(), "region-3".to_owned()];
+    let convert = async || first.make_strong("t", others.clone(), None).await;
+    change(convert, || first.table("t").unwrap().strong().is_some()).await;
+    eventually("every region has joined", async || {
+        cluster.nodes.iter().all(|node| {
+            let table = node.table("t").filter(|it| it.serves() && it.strong().is_some());
+            table.is_some_and(|it| it.global.as_ref().is_some_and(|it| !it.is_changing_mode()))
+        })
+    })
+    .await;
+    enable_recovery(second).await;
+    write(first, "a=1 b=1 d=1").await;
+    let to_ms = moment(first).await;
+    write(first, "a=bad b= c=bad d=bad").await;
+    let request = between(to_ms, moment(first).await);
+    write(cluster.node(3), "d=later").await;
+    assert_eq!(counted(rewind(second, &request).await.counts), [1, 1, 1, 1]);
+    all_hold(&cluster, "a=1 b=1 d=later").await;
+    cluster.stop().await;
+}
