@@ -98,7 +98,9 @@ pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
         }
         Work::Rewind { words, review } => {
             visit.require_operate().await?;
-            spawn(visit, plan, Kind::Rewind(review.clone()), &admin_words(words))?
+            // The list of the items that were left alone is kept in memory.
+            let words = [words.as_slice(), &["--list-max=1000".to_owned()]].concat();
+            spawn(visit, plan, Kind::Rewind(review.clone()), &admin_words(&words))?
         }
         Work::Drill { scenario, region } => {
             visit.require_operate().await?;

@@ -111,6 +111,7 @@ fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
         if let Some(at) = newest.insert(change.key.clone(), kept.len())
             && at > 0
             && let Some(slot) = kept.get_mut(at)
+            && slot.as_ref().is_some_and(|older| second_of(older) == second_of(&change))
             && slot.as_ref().is_some_and(|older| nothing_foreign_between(older, &change))
             && let Some(older) = slot.take()
         {
@@ -119,6 +120,11 @@ fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
         kept.push(Some(change));
     }
     kept.into_iter().flatten().collect()
+}
+
+/// The receiver's archive must have an item's last write of each second, because a rewind may return to it.
+fn second_of(change: &Change) -> u64 {
+    change.version.hlc.ms() / 1000
 }
 
 /// True when the writer of `newer` had seen no other region's write that `older`'s had not.

@@ -34,7 +34,7 @@ const BATCH_OPS: usize = 4096;
 /// Most change records that one trim removes.
 pub(crate) const TRIM_MAX: u64 = 4096;
 /// Conflict records kept for each partition; the oldest go first.
-pub(crate) const CONFLICTS_KEPT: u64 = 100_000;
+pub const CONFLICTS_KEPT: u64 = 100_000;
 /// Stranded records kept for each partition; the oldest go first.
 pub(crate) const STRANDED_KEPT: u64 = 1_000_000;
 

@@ -20,6 +20,7 @@ use crate::comparison::StateHasher;
 use crate::header::{Header, LogPosition, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::{PartitionError, SnapshotReader, ownership};
+pub use apply::CONFLICTS_KEPT;
 pub(crate) use apply::TRIM_MAX;
 use changed_keys::ChangedKeys;
 use install::Installing;

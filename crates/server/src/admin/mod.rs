@@ -348,11 +348,10 @@ impl AdminEdge {
         }
         let parameters =
             parse_json(&bytes).map_err(|text| error(StatusCode::BAD_REQUEST, &text))?;
-        if let Some(call) = call
-            && parameters.to_string().len() <= PARAMETERS_BYTES_MAX
-        {
-            call.entry.parameters =
-                Some(without_item_data(parameters.clone())).filter(|all| !all.is_null());
+        if let Some(call) = call {
+            let shown = without_item_data(parameters.clone());
+            let fits = shown.to_string().len() <= PARAMETERS_BYTES_MAX;
+            call.entry.parameters = (fits && !shown.is_null()).then_some(shown);
         }
         Ok(self.carry_out(head, &parameters, caller, signed).await)
     }

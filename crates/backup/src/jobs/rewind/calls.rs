@@ -152,13 +152,15 @@ impl<'a> Prepared<'a> {
         let until_ms = validate(request, node.options.clock.now_ms())?;
         let filter = request.filter_specification();
         let selection = Selection::new(&table, filter.as_deref(), request.overwrite)?;
-        if let Some(ms) = host.await_earlier_writes(&table).await.filter(|ms| *ms < until_ms) {
+        // Later writes that have not arrived would be overwritten.
+        let needed_ms = if request.overwrite { until_ms } else { node.options.clock.now_ms() };
+        if let Some(ms) = host.await_earlier_writes(&table).await.filter(|ms| *ms < needed_ms) {
             let reason = format!(
                 "it has the writes of other regions only up to {}, and waits for those that are not marked \
                  Lost (see `meridian admin lag`)",
                 time(ms)
             );
-            return Err(state_unknown(node, &table, until_ms, &reason, None).into());
+            return Err(state_unknown(node, &table, needed_ms, &reason, None).into());
         }
         let id = node.next_job();
         let times = Times { to_ms: request.to_ms, until_ms, read_ms: id.at_ms };

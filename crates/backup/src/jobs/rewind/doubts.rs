@@ -1,8 +1,8 @@
 //! Finds the items whose state at the start of the period this region may never have had.
 //!
-//! A write from before the period that arrived in time is in the archive. One that was delayed may have been coalesced
-//! with a later write, or have lost a conflict against one. Both leave evidence: the first change of a coalesced batch
-//! is always delivered, and the loser of a conflict is recorded.
+//! A write from before the period that arrived in time is in the archive. One that was delayed may have lost a
+//! conflict against a later write, which is recorded. It may also have been coalesced with a later write of the same
+//! second, or of any second if an earlier release sent it. Other late writes of its batch suggest that.
 //!
 //! Tested below, and by `cluster_tests/backup/rewinds` of `meridian-node`.
 

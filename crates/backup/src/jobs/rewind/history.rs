@@ -16,6 +16,7 @@ use meridian_control::region::{JobId, TableRecord};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
 use meridian_model::KeyRange;
+use meridian_partition::replica::CONFLICTS_KEPT;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,9 +128,18 @@ impl History {
             advance();
         }
         for partition in Vec::from_iter(table.retired().chain(table.partitions.iter().copied())) {
-            host.conflicts(partition).await?.into_iter().for_each(|it| doubts.add_conflict(it));
+            let conflicts = host.conflicts(partition).await?;
+            if conflicts.len() as u64 >= CONFLICTS_KEPT
+                && conflicts.iter().all(|it| it.found_ms > to_ms)
+            {
+                let reason = "its conflicts since then are no longer all recorded";
+                return Err(state_unknown(node, table, to_ms, reason, None));
+            }
+            conflicts.into_iter().for_each(|it| doubts.add_conflict(it));
         }
-        if doubts.is_empty() {
+        // A write can then arrive after its successor from another region, and leaves no trace.
+        let has_third_region = table.global.as_ref().is_some_and(|it| it.replicas.len() > 2);
+        if doubts.is_empty() && !has_third_region {
             return Ok(());
         }
         for part in self.parts_within(&selection.range) {
@@ -142,6 +152,11 @@ impl History {
                     let reason =
                         format!("earlier writes of {origin} arrived only at {}", time(commit_ms));
                     return Err(state_unknown(node, table, to_ms, &reason, Some(&origin)));
+                }
+                if has_third_region && selected.iter().any(|it| selection.replaces_received(it)) {
+                    let reason = "another region has changed a selected item since then, and may have seen \
+                                  a write of a third region that this one missed";
+                    return Err(state_unknown(node, table, to_ms, reason, None));
                 }
                 advance();
             }

@@ -81,6 +81,11 @@ impl Selection {
         Ok(selected)
     }
 
+    /// Whether the key would be written, and another region has written it since the start of the period.
+    pub fn replaces_received(&self, undo: &Undo) -> bool {
+        undo.received_ms().is_some() && matches!(undo.verdict(self.overwrites), Verdict::Write(_))
+    }
+
     /// The expected outcome, and the write on which `Outcome::Written` depends.
     pub fn decide(
         &self,

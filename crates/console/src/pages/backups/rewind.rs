@@ -8,9 +8,6 @@ use maud::{Markup, html};
 use meridian_client::json::{list, text};
 use serde_json::Value;
 
-/// The command line lists all items that were left alone.
-const LEFT_ITEMS_MAX: usize = 1000;
-
 pub fn form(visit: &Visit) -> Result<Page, Refusal> {
     let (region, form) = (visit.region("region")?, &visit.parameters);
     let expressions = [
@@ -50,6 +47,8 @@ pub fn form(visit: &Visit) -> Result<Page, Refusal> {
 /// The lists in the command's output. A preview also links to `review`, with its end of the period.
 pub fn items(output: &Value, review: Option<&str>) -> Markup {
     let (examples, left) = (list(output, "examples"), list(output, "left"));
+    let total: u64 =
+        ["changed_later", "invalid"].iter().filter_map(|it| output[*it].as_u64()).sum();
     let example_rows = html! {
         @for example in examples {
             tr {
@@ -61,7 +60,7 @@ pub fn items(output: &Value, review: Option<&str>) -> Markup {
         }
     };
     let left_rows = html! {
-        @for item in left.iter().take(LEFT_ITEMS_MAX) {
+        @for item in left {
             tr { td.value { (item["key"].to_string()) } td { (text(item, "reason")) } }
         }
     };
@@ -78,7 +77,7 @@ pub fn items(output: &Value, review: Option<&str>) -> Markup {
             section.card {
                 h2 { "Left alone" }
                 (table("Left alone", &["Key", "Reason"], left_rows))
-                @if left.len() > LEFT_ITEMS_MAX { p.dim { "These are the first " (LEFT_ITEMS_MAX) " of " (left.len()) " items. The command lists them all." } }
+                @if (left.len() as u64) < total { p.dim { "These are the first " (left.len()) " of " (total) " items. The command lists them all." } }
             }
         }
     }

@@ -124,6 +124,9 @@ pub struct RewindArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
+    /// List at most this many items that are left alone. The console uses it to bound its memory.
+    #[arg(long, hide = true)]
+    pub list_max: Option<usize>,
 }
 
 fn names(text: &str) -> Result<BTreeMap<String, String>, String> {

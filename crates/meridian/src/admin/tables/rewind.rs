@@ -43,7 +43,7 @@ pub(super) async fn run(cluster: &Cluster, args: &RewindArgs, shell: &Shell) -> 
         let state = if args.dry_run { "DryRun" } else { "NothingToRewind" };
         let mut result = summary(&request, state, preview.counts);
         result["examples"] = json!(preview.examples);
-        result["left"] = json!(left(cluster, &request, preview.counts, None).await?);
+        result["left"] = json!(left(cluster, &request, preview.counts, None, args.list_max).await?);
         let description = describe(&request, &preview);
         output::result(shell.output, &result, |it| format!("{description}\n{}", left_text(it)));
         return Ok(());
@@ -58,7 +58,7 @@ pub(super) async fn run(cluster: &Cluster, args: &RewindArgs, shell: &Shell) -> 
         started.operation
     );
     let rewind = follow(cluster, started, written(preview.counts)).await?;
-    report(cluster, &request, &rewind, shell).await
+    report(cluster, &request, &rewind, args.list_max, shell).await
 }
 
 fn time(ms: u64) -> String {
@@ -159,14 +159,17 @@ async fn left(
     rewind: &RewindRequest,
     counts: RewindCounts,
     started_ms: Option<u64>,
+    list_max: Option<usize>,
 ) -> anyhow::Result<Vec<LeftItem>> {
     let mut request = LeftItemsRequest { rewind: rewind.clone(), started_ms, after: None };
     let (mut items, mut has_more) = (Vec::new(), counts.changed_later + counts.invalid > 0);
-    while has_more {
+    let list_max = list_max.unwrap_or(usize::MAX);
+    while has_more && items.len() < list_max {
         let page = cluster.slowly(&calls::left_items(&request)).await?;
         items.extend(page.items);
         (has_more, request.after) = (page.next.is_some(), page.next);
     }
+    items.truncate(list_max);
     Ok(items)
 }
 
@@ -175,6 +178,7 @@ async fn report(
     cluster: &Cluster,
     request: &RewindRequest,
     rewind: &Rewind,
+    list_max: Option<usize>,
     shell: &Shell,
 ) -> anyhow::Result<()> {
     let mut result = summary(request, rewind.state.as_str(), rewind.counts);
@@ -183,7 +187,7 @@ async fn report(
     let plain = show::text(&result);
     let listed = match rewind.state {
         OperationState::Completed => {
-            left(cluster, request, rewind.counts, Some(rewind.started_ms)).await
+            left(cluster, request, rewind.counts, Some(rewind.started_ms), list_max).await
         }
         _ => Ok(Vec::new()),
     };

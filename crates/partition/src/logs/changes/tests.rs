@@ -123,6 +123,16 @@ fn coalescing_keeps_the_first_change_the_newest_image_and_the_oldest_base() {
 }
 
 #[test]
+fn coalescing_keeps_the_last_write_of_each_second() {
+    let write = |ms| ChangeRecord {
+        version: version(Hlc::from_ms(ms).0, 1),
+        ..record(ms, 1, &[], Cause::Write)
+    };
+    let out = outgoing([100, 500, 900, 1000, 1400, 5000].map(write).to_vec(), true);
+    assert_eq!(Vec::from_iter(out.iter().map(|it| it.version.hlc.ms())), [100, 900, 1400, 5000]);
+}
+
+#[test]
 fn changes_around_a_foreign_write_are_not_joined() {
     let foreign = version(15, 2);
     let records = vec![

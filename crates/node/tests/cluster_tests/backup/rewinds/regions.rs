@@ -17,9 +17,11 @@ use std::time::Duration;
 /// Longer than the lag that a rewind tolerates.
 const OUTAGE: Duration = Duration::from_millis(2100);
 
-async fn global_table() -> Cluster {
-    let cluster = start(2, |options| options.partitions = 1).await;
-    cluster.add_replica(2).await;
+async fn global_table(regions: usize) -> Cluster {
+    let cluster = start(regions as u64, |options| options.partitions = 1).await;
+    for region in 2..=regions {
+        cluster.add_replica(region).await;
+    }
     join_all(cluster.nodes.iter().map(|node| enable_recovery(node))).await;
     let (node, table) = (cluster.node(2), cluster.node(2).table("t").unwrap().id);
     let is_known = async || node.control.global_state().has_recovery(table, "region-1");
@@ -47,7 +49,7 @@ async fn is_refused_in_region_2(cluster: &Cluster, request: &RewindRequest, reas
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_writes_count_at_their_versions_and_a_write_region_is_respected() {
-    let cluster = global_table().await;
+    let cluster = global_table(2).await;
     let (first, second) = (cluster.node(1), cluster.node(2));
     pause(&cluster, true);
     write(first, "a=1 b=1 c=1 d=1").await;
@@ -78,7 +80,7 @@ async fn late_writes_count_at_their_versions_and_a_write_region_is_respected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_that_received_coalesced_writes_names_their_origin() {
-    let cluster = global_table().await;
+    let cluster = global_table(2).await;
     let (first, second) = (cluster.node(1), cluster.node(2));
     pause(&cluster, true);
     write(first, "a=1").await;
@@ -101,7 +103,7 @@ async fn a_region_that_received_coalesced_writes_names_their_origin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_in_which_the_old_state_lost_a_conflict_or_is_not_archived_names_another() {
-    let cluster = global_table().await;
+    let cluster = global_table(2).await;
     let (first, second) = (cluster.node(1), cluster.node(2));
     pause(&cluster, true);
     write(first, "a=1").await;
@@ -115,6 +117,38 @@ async fn a_region_in_which_the_old_state_lost_a_conflict_or_is_not_archived_name
     is_refused_in_region_2(&cluster, &between(1, to_ms), "its history begins").await;
     assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
     all_hold(&cluster, "a=1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn among_three_regions_only_the_one_that_made_a_change_rewinds_it() {
+    let cluster = global_table(3).await;
+    let first = cluster.node(1);
+    write(first, "a=1").await;
+    all_hold(&cluster, "a=1").await;
+    let to_ms = moment(first).await;
+    write(first, "a=bad").await;
+    let request = between(to_ms, moment(first).await);
+    all_hold(&cluster, "a=bad").await;
+    is_refused_in_region_2(&cluster, &request, "a third region").await;
+    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
+    all_hold(&cluster, "a=1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_after_the_period_prevents_a_rewind_that_must_keep_later_writes() {
+    let cluster = global_table(2).await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    let to_ms = moment(second).await;
+    write(second, "a=bad").await;
+    let request = between(to_ms, moment(second).await);
+    answered(async || preview(second, &request).await).await;
+    pause(&cluster, true);
+    write(first, "a=repaired").await;
+    is_refused_in_region_2(&cluster, &request, "only up to").await;
+    pause(&cluster, false);
+    all_hold(&cluster, "a=repaired").await;
     cluster.stop().await;
 }
 
