@@ -98,6 +98,31 @@ pub trait Payload: Send {
     fn known_bytes(&self) -> usize {
         0
     }
+
+    /// Whether the response is known to be small.
+    fn has_small_response(&self) -> bool {
+        false
+    }
+}
+
+/// An item request. If it and its response are small, it shares the frames of the Raft messages.
+pub struct ItemPayload {
+    pub bytes: Bytes,
+    pub has_small_response: bool,
+}
+
+impl Payload for ItemPayload {
+    fn encode(self, _protocol: u32) -> Bytes {
+        self.bytes
+    }
+
+    fn known_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn has_small_response(&self) -> bool {
+        self.has_small_response
+    }
 }
 
 impl Payload for Bytes {

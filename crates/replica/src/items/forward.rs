@@ -10,7 +10,7 @@
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
-use crate::items::{BACKOFF_MAX, Items, REQUEST_TIMEOUT, pages, tokens_of};
+use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, pages, tokens_of};
 use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
 use crate::partitions::guard::{HOLD_MAX, REFUSAL_GAP_MAX};
 use crate::partitions::handover_fence::overrides;
@@ -155,7 +155,7 @@ impl Items {
         is_read: bool,
     ) -> Result<ItemAnswer, Refused> {
         for node in nodes {
-            match self.call(node, message.clone(), tokens.as_ref()).await {
+            match self.call(node, message.clone(), tokens.as_ref(), CALL_TIMEOUT).await {
                 Ok(bytes) => {
                     return decode_answer(&bytes).map_or(Err(Refused::Unknown), |a| a.answer);
                 }

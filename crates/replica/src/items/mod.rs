@@ -45,10 +45,10 @@ use meridian_base::{Clock, GroupId, NodeId, PartitionId, Position, TableId, boxe
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_derive::ThreadSafe;
-use meridian_partition::Get;
 use meridian_partition::transact::Transact;
+use meridian_partition::{Get, Returns};
 use meridian_runtime as rt;
-use meridian_transport::{CallError, HANDOVERS, Kind, Peers, REQUEST_TIMING};
+use meridian_transport::{CallError, HANDOVERS, ItemPayload, Kind, Peers, REQUEST_TIMING};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -216,7 +216,11 @@ impl Items {
         request: &ItemRequest,
     ) -> Attempt {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
-        match self.call(target, message, tokens_of(request).as_ref()).await {
+        let has_small_response =
+            matches!(request, ItemRequest::Write(write) if write.returns == Returns::default());
+        let (payload, tokens) =
+            (ItemPayload { bytes: message, has_small_response }, tokens_of(request));
+        match self.call_with(target, payload, tokens.as_ref(), CALL_TIMEOUT).await {
             Ok(bytes) => match decoded(request, &bytes).await {
                 Ok(Answered { position, answer }) => {
                     if !request.reads() {
@@ -238,24 +242,27 @@ impl Items {
     async fn call(
         &self,
         node: NodeId,
-        message: Bytes,
+        bytes: Bytes,
         tokens: Option<&fencing::Tokens>,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_within(node, message, tokens, CALL_TIMEOUT).await
+        self.call_with(node, ItemPayload { bytes, has_small_response: false }, tokens, timeout)
+            .await
     }
 
-    async fn call_within(
+    async fn call_with(
         &self,
         node: NodeId,
-        mut message: Bytes,
+        mut message: ItemPayload,
         tokens: Option<&fencing::Tokens>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if let Some(tokens) = tokens.filter(|_| self.supports_tokens(node)) {
-            message = Bytes::from(with_tokens(tokens, &message));
+            message.bytes = Bytes::from(with_tokens(tokens, &message.bytes));
         }
         if self.peers.protocol(node) >= Some(REQUEST_TIMING) {
-            message = Bytes::from(Envelope { trace: timing::current_trace() }.wrap(&message));
+            let envelope = Envelope { trace: timing::current_trace() };
+            message.bytes = Bytes::from(envelope.wrap(&message.bytes));
         }
         let began = rt::now();
         let response = self.peers.call(node, Kind::Item, message, timeout).await;

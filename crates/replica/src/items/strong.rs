@@ -141,12 +141,8 @@ impl Items {
             None => None,
         };
         let tokens = fencing::job_token().map(|token| Tokens::default().with_job(token));
-        let call = self.call_within(
-            leader,
-            message,
-            tokens.as_ref(),
-            CALL_TIMEOUT + 2 * strong.round_trip,
-        );
+        let call =
+            self.call(leader, message, tokens.as_ref(), CALL_TIMEOUT + 2 * strong.round_trip);
         match strong.unless(|| !strong.hears(leader), call).await {
             Some(Ok(bytes)) => {
                 let answered = decode_answer(&bytes).map_err(|_| Refused::Unknown)?;

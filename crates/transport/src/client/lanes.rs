@@ -17,18 +17,22 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::client::link::Link;
+use crate::config::IN_FLIGHT_MAX;
 use crate::meter::Meter;
 use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig};
 
 /// Bytes up to which a Raft message is one that others may wait behind: 1.3 ms of 100 Mbit/s.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
+/// Larger or further item requests leave the urgent connection to Raft. At most 1 MiB of them precedes a heartbeat.
+const SHARED_BYTES_MAX: usize = 2 * 1024;
+const SHARED_CALLS_MAX: usize = IN_FLIGHT_MAX / 8;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// Heartbeats, votes, small entries, questions: it also tells how the peer is.
+    /// Heartbeats, votes, small entries and small writes, and control messages. It also shows whether the peer is alive.
     Urgent,
-    /// Item requests, whose answers may be large.
+    /// Item requests that are large, or whose responses may be.
     Items,
     /// Large entries, and changes for another region.
     Bulk,
@@ -110,14 +114,17 @@ impl Lanes {
         payload: impl Payload,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let link = match Lane::of(kind, payload.known_bytes()) {
-            Lane::Urgent => &self.urgent,
-            Lane::Items => &self.items,
-            Lane::Bulk => &self.bulk,
-        };
         // A peer that is gone is missed there first.
         let deadline = Instant::now() + timeout;
-        self.urgent.session(deadline).await?;
-        link.session(deadline).await?.call(kind, payload, deadline).await
+        let urgent = self.urgent.session(deadline).await?;
+        let bytes = payload.known_bytes();
+        let may_share = payload.has_small_response() && bytes <= SHARED_BYTES_MAX;
+        let session = match Lane::of(kind, bytes) {
+            Lane::Urgent => urgent,
+            Lane::Items if may_share && urgent.pending_calls() < SHARED_CALLS_MAX => urgent,
+            Lane::Items => self.items.session(deadline).await?,
+            Lane::Bulk => self.bulk.session(deadline).await?,
+        };
+        session.call(kind, payload, deadline).await
     }
 }

@@ -147,11 +147,16 @@ impl Link {
         self.shared.session.borrow().as_ref()?.round_trip()
     }
 
-    /// The session that takes calls; waits shortly for one.
+    /// The session that takes calls; waits briefly for one.
     pub(crate) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, CallError> {
         if let Some(session) = &*self.shared.session.borrow() {
             return Ok(session.clone());
         }
+        // Boxed, because it is rare and would enlarge the future of every call.
+        Box::pin(self.next_session(deadline)).await
+    }
+
+    async fn next_session(&self, deadline: Instant) -> Result<Arc<Session>, CallError> {
         let grace = deadline.min(Instant::now() + self.shared.config.timing.connect_grace);
         loop {
             let changed = self.shared.session_changed.notified();

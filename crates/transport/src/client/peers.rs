@@ -155,6 +155,11 @@ impl Peers {
         transfer::send(dialled, kind, header, chunks, timing, self.0.meter.clone()).await
     }
 
+    /// Whether an injected fault would drop this request.
+    pub fn drops(&self, kind: Kind, payload: &[u8]) -> bool {
+        self.0.config.switch.faults().drops(kind, payload)
+    }
+
     /// How the link to a peer is; not connected and never heard if it is not in the book.
     pub fn link(&self, node: NodeId) -> LinkState {
         self.find(node).map(|link| link.state()).unwrap_or_default()

@@ -5,13 +5,15 @@
 //! - When the reader is dropped, every call of the session has ended.
 //! - A session that the peer is closing accepts no new calls, but still receives its responses.
 //!
-//! Tested below, by `tests/calls.rs` and by `tests/links.rs`.
+//! Tested by `tests/calls.rs` and `tests/links.rs`.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::client::pending::Pending;
 use crate::client::round_trip::RoundTrips;
@@ -65,7 +67,7 @@ pub(crate) fn start(
     timing: &Timing,
     meter: &Meter,
 ) -> (Session, Reader) {
-    let pending = Arc::new(Pending::default());
+    let pending = Arc::new(Pending::new());
     let (outbox, packer) = Outbox::new(Some(pending.clone()), meter.clone());
     let (faults, round_trips) = (dialled.path.faults.clone(), RoundTrips::default());
     let may_be_dormant = !is_urgent && dialled.peer.protocol >= DORMANT_SESSIONS;
@@ -119,31 +121,15 @@ impl Session {
             return Err(CallError::Unknown);
         }
         let begin = Instant::now();
-        let (id, mut answer) = self.pending.open().ok_or(CallError::NotSent)?;
-        let ticket = Ticket { pending: &self.pending, id };
-        let request = Outgoing::Message { id, kind: Some(kind), role: Role::Request, payload };
         let time = deadline.saturating_duration_since(begin);
+        let restart = (kind == Kind::Replicate).then_some(time);
+        let call = self.pending.open(deadline, restart).ok_or(CallError::NotSent)?;
+        let request =
+            Outgoing::Message { id: call.id, kind: Some(kind), role: Role::Request, payload };
         self.outbox.push(request, self.grace.min(time)).await.map_err(|_| CallError::NotSent)?;
-        let mut answered = (kind == Kind::Replicate).then(|| self.pending.last_answered());
-        let mut waited = timeout_at(deadline, &mut answer).await;
-        while waited.is_err()
-            && answered.is_some_and(|before| before < self.pending.last_answered().min(id))
-        {
-            answered = Some(self.pending.last_answered());
-            waited = timeout(time, &mut answer).await;
-        }
-        let result = match waited {
-            Ok(Ok(result)) => result,
-            // Whoever takes a call out of the table answers it.
-            Ok(Err(_)) => Err(CallError::Unknown),
-            Err(_) => match self.pending.give_up(id) {
-                Some(error) => Err(error),
-                None => answer.try_recv().unwrap_or(Err(CallError::Unknown)),
-            },
-        };
-        drop(ticket);
+        let (result, ended) = call.await;
         if result.is_ok() {
-            let took = begin.elapsed();
+            let took = ended - begin;
             self.meter.round_trip(kind, took);
             if kind == Kind::Control {
                 self.round_trips.record(took);
@@ -151,17 +137,9 @@ impl Session {
         }
         result
     }
-}
 
-/// Takes a call out of the table when its caller goes away.
-struct Ticket<'a> {
-    pending: &'a Pending,
-    id: u64,
-}
-
-impl Drop for Ticket<'_> {
-    fn drop(&mut self) {
-        self.pending.give_up(self.id);
+    pub(crate) fn pending_calls(&self) -> usize {
+        self.pending.count()
     }
 }
 
@@ -181,8 +159,18 @@ impl Reader {
         self.ear.heard()
     }
 
-    /// Reads answers until the session ends. May be dropped and called again.
+    /// Reads responses and enforces deadlines until the session ends. May be dropped and called again.
     pub(crate) async fn run(&mut self) -> End {
+        let pending = Arc::clone(&self.pending);
+        let mut reading = pin!(self.read());
+        poll_fn(|cx| {
+            pending.expire(cx);
+            reading.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    async fn read(&mut self) -> End {
         loop {
             match self.ear.next().await {
                 Ok(frame) => {
@@ -225,53 +213,5 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.pending.end();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::future::{join, join_all};
-
-    use super::*;
-
-    /// Five calls with a limit of 60 s, of which the given ones are answered, one every 35 s. Gives for each call
-    /// whether it got its answer, and the second at which it ended.
-    async fn ends(kind: Kind, answered: &[u64]) -> Vec<(bool, u64)> {
-        let (pending, meter) = (Arc::new(Pending::default()), Meter::new());
-        let (outbox, _packer) = Outbox::new(Some(pending.clone()), meter.clone());
-        let session = Session {
-            pending,
-            outbox,
-            meter,
-            grace: Duration::ZERO,
-            protocol: 1,
-            faults: Faults::default(),
-            round_trips: RoundTrips::default(),
-        };
-        let begin = Instant::now();
-        let calls = (0..5).map(async |_| {
-            let answer = session.call(kind, Bytes::new(), begin + Duration::from_secs(60)).await;
-            (answer.is_ok(), begin.elapsed().as_secs())
-        });
-        let peer = async {
-            for id in answered {
-                tokio::time::sleep(Duration::from_secs(35)).await;
-                session.pending.answer([(*id, Ok(Bytes::new()))].into_iter());
-            }
-        };
-        join(join_all(calls), peer).await.0
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_changes_wait_beyond_their_limit_behind_calls_that_are_answered() {
-        assert_eq!(ends(Kind::Replicate, &[1, 2, 3, 4, 5]).await[4], (true, 175));
-        assert_eq!(ends(Kind::Item, &[1, 2, 3, 4, 5]).await[4], (false, 60));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn changes_are_given_up_when_nothing_ahead_of_them_is_answered() {
-        assert_eq!(ends(Kind::Replicate, &[]).await, [(false, 60); 5]);
-        assert_eq!(ends(Kind::Replicate, &[1]).await[4], (false, 120));
-        assert_eq!(ends(Kind::Replicate, &[2, 3, 4, 5]).await[0], (false, 120), "passed over");
     }
 }

@@ -83,7 +83,7 @@ impl<S: Stream<Item = Frame> + Unpin> Stream for Alive<S> {
                 (this.spoke, this.in_a_row) = (now, this.in_a_row.saturating_add(1));
                 // A session whose peer is silent stays awake, so that its reader gives it up.
                 let dormant = this.in_a_row >= KEEPALIVES_BEFORE_DORMANCY
-                    && calls.as_ref().is_some_and(|calls| calls.is_empty())
+                    && calls.as_ref().is_some_and(|calls| calls.count() == 0)
                     && heard.ago().is_none_or(|ago| ago <= *interval * 2);
                 if dormant {
                     heard.set_dormant(true);
@@ -115,17 +115,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_dialler_is_silent_from_its_last_response_until_its_next_message() {
-        let (heard, calls) = (Heard::new(), Arc::new(Pending::default()));
+        let (heard, calls) = (Heard::new(), Arc::new(Pending::new()));
         let (send, mut sent) = tokio::sync::mpsc::channel(1);
         let keepalives = Keepalives::new(INTERVAL, &heard).dormant_without(Some(calls.clone()));
         let frames = &mut keepalives.added_to(stream::poll_fn(move |cx| sent.poll_recv(cx)));
         assert_eq!(next_frames(frames).await, [false, false, true]);
 
-        let (call, _response) = calls.open().unwrap();
+        let call = calls.open(Instant::now(), None).unwrap();
         send.try_send(Frame::default()).unwrap();
         assert_eq!(next_frames(frames).await, [false; 5]);
         assert!(!heard.is_dormant());
-        calls.give_up(call);
+        drop(call);
         assert_eq!(next_frames(frames).await, [false; 5], "the peer is silent");
         heard.note();
         assert_eq!(next_frames(frames).await, [true]);

@@ -119,10 +119,11 @@ impl Outbox {
     /// Puts something into the queue; waits for room, but not long.
     pub(crate) async fn push(&self, outgoing: Outgoing, wait: Duration) -> Result<(), NoRoom> {
         let weight = outgoing.weight();
+        // The waits are boxed, because they are rare and would enlarge the future of every call.
         // Held until the message is in the queue, or given back: this future may be dropped.
         let room = match self.room.try_acquire_many(weight) {
             Ok(room) => room,
-            Err(_) => match timeout(wait, self.room.acquire_many(weight)).await {
+            Err(_) => match Box::pin(timeout(wait, self.room.acquire_many(weight))).await {
                 Ok(Ok(room)) => room,
                 Ok(Err(_)) | Err(_) => return Err(NoRoom),
             },
@@ -131,7 +132,7 @@ impl Outbox {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(NoRoom),
             Err(mpsc::error::TrySendError::Full(outgoing)) => {
-                match timeout(wait, self.sender.reserve()).await {
+                match Box::pin(timeout(wait, self.sender.reserve())).await {
                     Ok(Ok(slot)) => slot.send(outgoing),
                     Ok(Err(_)) | Err(_) => return Err(NoRoom),
                 }
@@ -177,18 +178,11 @@ impl Packer {
         }
         self.batch_history.note_batch(frame.messages.len());
         self.room.add_permits(freed);
-        self.leave_out_abandoned(&mut frame.messages);
+        if let Some(pending) = &self.pending {
+            pending.mark_sent(&mut frame.messages, |message| message.id);
+        }
         self.meter.sent(&frame.messages);
         (frame.closing || !frame.messages.is_empty()).then_some(frame)
-    }
-
-    /// Marks requests as sent and leaves out those that nobody waits for.
-    fn leave_out_abandoned(&self, messages: &mut Vec<Message>) {
-        let Some(pending) = &self.pending else { return };
-        let mut wanted = Vec::with_capacity(messages.len());
-        pending.mark_sent(messages.iter().map(|message| message.id), |keep| wanted.push(keep));
-        let mut wanted = wanted.into_iter();
-        messages.retain(|_| wanted.next().unwrap_or(false));
     }
 }
 
@@ -310,14 +304,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_were_given_up_are_left_out_and_the_others_marked() {
-        let pending = Arc::new(Pending::default());
+        let pending = Arc::new(Pending::new());
         let (outbox, mut packer) = Outbox::new(Some(pending.clone()), Meter::new());
-        let (gone, _a) = pending.open().unwrap();
-        let (kept, _b) = pending.open().unwrap();
-        outbox.push(message(gone, 1), WAIT).await.unwrap();
-        outbox.push(message(kept, 1), WAIT).await.unwrap();
-        assert_eq!(pending.give_up(gone), Some(crate::CallError::NotSent));
-        assert_eq!(ready(&mut packer), [[kept]]);
-        assert_eq!(pending.give_up(kept), Some(crate::CallError::Unknown));
+        let deadline = tokio::time::Instant::now() + WAIT;
+        let [gone, kept] = [(); 2].map(|()| pending.open(deadline, None).unwrap());
+        outbox.push(message(gone.id, 1), WAIT).await.unwrap();
+        outbox.push(message(kept.id, 1), WAIT).await.unwrap();
+        drop(gone);
+        assert_eq!(ready(&mut packer), [[kept.id]]);
+        pending.end();
+        assert_eq!(kept.await.0, Err(crate::CallError::Unknown));
     }
 }

@@ -14,7 +14,7 @@ use crate::client::session;
 use crate::connection::dial::{Purpose, dial};
 use crate::connection::frame_reader::Heard;
 use crate::meter::Meter;
-use crate::{CallError, Kind, PeerAddress, PeerConfig, Peers, Timing, serve};
+use crate::{CallError, ItemPayload, Kind, PeerAddress, PeerConfig, Peers, Timing, serve};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_comes_back_is_found_again() {
@@ -139,7 +139,7 @@ async fn a_session_that_is_given_up_leaves_no_socket_behind() {
     let heard = Heard::new();
     let address = address_of(&server, "a");
     let dialled = dial(&one, &address, TWO, Purpose::Session, heard.clone()).await.unwrap();
-    let (calls, reader) = session::start(dialled, true, &one.timing, &Meter::new());
+    let (calls, mut reader) = session::start(dialled, true, &one.timing, &Meter::new());
     // The peer reads nothing, so that nothing can be flushed to it either.
     two.switch.set(true);
     let payload = Bytes::from(vec![0; 1024 * 1024]);
@@ -147,7 +147,10 @@ async fn a_session_that_is_given_up_leaves_no_socket_behind() {
         let deadline = Instant::now() + Duration::from_millis(50);
         calls.call(Kind::Item, payload.clone(), deadline)
     };
-    while call().await != Err(CallError::NotSent) {}
+    tokio::select! {
+        () = async { while call().await != Err(CallError::NotSent) {} } => {}
+        end = reader.run() => panic!("{end:?}"),
+    }
     drop((calls, reader));
     until("the socket is gone", || Arc::strong_count(&heard) == 1).await;
 }
@@ -195,6 +198,8 @@ async fn what_is_urgent_waits_behind_nothing_large() {
         .collect();
     let answer = peers.call(TWO, Kind::Control, Bytes::new(), TIMEOUT).await;
     assert_eq!(answer.unwrap(), "1");
+    let write = ItemPayload { bytes: Bytes::from("write"), has_small_response: true };
+    assert_eq!(peers.call(TWO, Kind::Item, write, TIMEOUT).await.unwrap(), "write");
     assert!(large.iter().all(|call| !call.is_finished()), "the large ones are on their way");
     echo.leave.add_permits(1);
     for call in large {
