@@ -55,7 +55,7 @@ fn give_way() {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{blocking, spawn, spawn_background, spawn_isolated};
+    use super::super::{Priority, blocking, blocking_at, spawn, spawn_background, spawn_isolated};
 
     #[tokio::test]
     async fn only_background_work_has_a_lower_priority() {
@@ -68,6 +68,7 @@ mod tests {
         .await
         .unwrap();
         assert_eq!([of_task, of_blocking, of_child], [super::NICENESS; 3]);
+        assert_eq!(blocking_at(Priority::Low, nice).await, super::NICENESS);
         assert_eq!(spawn_isolated(async move { nice() }).await.unwrap(), before);
         assert_eq!(
             [nice(), blocking(nice).await, spawn(async move { nice() }).await.unwrap()],

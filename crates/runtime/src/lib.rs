@@ -26,6 +26,7 @@ pub use simulation::{
 pub use task_group::TaskGroup;
 pub use tick::{next_tick, tick};
 
+use long_work::Priority;
 use rand::Rng;
 use rustix::time::ClockId;
 use simulation::Gated;
@@ -145,10 +146,24 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
+    blocking_at(Priority::Normal, work).await
+}
+
+/// As [`blocking`], at a priority.
+pub async fn blocking_at<T, F>(priority: Priority, work: F) -> T
+where
+    F: FnOnce() -> T + Send + 'static,
+    T: Send + 'static,
+{
     if simulating() {
         return work();
     }
-    match tokio::task::spawn_blocking(meridian_base::panics::inherit(work)).await {
+    let work = meridian_base::panics::inherit(work);
+    let task = match priority {
+        Priority::Low => background::runtime().spawn_blocking(work),
+        Priority::Normal => tokio::task::spawn_blocking(work),
+    };
+    match task.await {
         Ok(value) => value,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down, and is about to drop the calling task.

@@ -127,7 +127,7 @@ def test_latency_beside_heavy_work(
     slack=3,
     slowdown_max=3,
 ):
-    """The objectives are `slack=1` and `slowdown_max=2`, which two cores do not meet for all kinds."""
+    """Compares the p99 latency beside each kind of work with its objective, multiplied by `slack`."""
     (folder / "key").write_text("ab" * 32)
     (folder / "archive").mkdir()
     settings = f'archive_dir = "{folder}/archive"\narchive_key_file = "{folder}/key"'

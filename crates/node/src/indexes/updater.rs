@@ -97,7 +97,8 @@ impl IndexUpdater {
             let (spec, index) = (Arc::clone(&spec), Arc::clone(&index));
             let _permit = self.hosted.admission.background(spec.table).await;
             let chunk = self.hosted.admission.chunk(PAGE);
-            let (back, page) = rt::blocking(move || {
+            let priority = self.hosted.admission.scan_priority();
+            let (back, page) = rt::blocking_at(priority, move || {
                 let page = copy_page(view.as_ref(), &spec, &index, after, chunk);
                 (view, page)
             })

@@ -60,12 +60,13 @@ pub async fn copy(
     loop {
         if let Some(place) = from.take() {
             let spec = feed.hosted.spec.clone();
-            let _permit = if is_background {
-                Some(feed.hosted.admission.background(spec.table).await)
+            let admission = &feed.hosted.admission;
+            let (_permit, priority) = if is_background {
+                (Some(admission.background(spec.table).await), admission.scan_priority())
             } else {
-                None
+                (None, rt::long_work::Priority::Normal)
             };
-            let (back, page) = rt::blocking(move || {
+            let (back, page) = rt::blocking_at(priority, move || {
                 let limits = ReadLimits { records: rt::batch_size(PAGE.records), ..PAGE };
                 let page = copy_page(view.as_ref(), &spec, &place, limits);
                 (view, page)
