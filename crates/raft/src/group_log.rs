@@ -12,6 +12,7 @@ use crate::codec::{
     decode_log_id, decode_payload, decode_vote, encode_log_id, encode_payload, encode_vote,
 };
 use crate::entry_cache::EntryCache;
+use crate::lazy_wakeups::LazyWakeups;
 use crate::log::{Completion, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
 use meridian_base::codec::DecodeError;
@@ -95,6 +96,7 @@ pub struct GroupLog {
     group: GroupId,
     log: NodeLog,
     index: Arc<Mutex<Index>>,
+    pub(crate) wakeups: Arc<LazyWakeups>,
 }
 
 fn invalid(error: DecodeError) -> io::Error {
@@ -129,7 +131,7 @@ impl GroupLog {
             slots: slots.collect(),
             cache: EntryCache::new(&log.cache_budget),
         };
-        Ok(GroupLog { group, log, index: Arc::new(Mutex::new(index)) })
+        Ok(GroupLog { group, log, index: Arc::new(Mutex::new(index)), wakeups: Arc::default() })
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
@@ -330,6 +332,7 @@ impl RaftLogStorage<Config> for GroupLog {
     /// one write.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
+        self.wakeups.note_committed(id.index);
         let can_wait = matches!(self.group, GroupId::Partition(_));
         {
             let mut index = self.index();
@@ -363,6 +366,7 @@ impl RaftLogStorage<Config> for GroupLog {
                 let (i, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
                 index.push(entry, payload.len());
                 terms.push(term);
+                self.wakeups.note_appended(i);
                 records.push(LogRecord::Entry { group, index: i, term, payload });
             }
             let first = index.first + index.slots.len() as u64 - records.len() as u64;
@@ -373,10 +377,11 @@ impl RaftLogStorage<Config> for GroupLog {
             }
             first
         };
-        let shared = Arc::clone(&self.index);
+        let (shared, wakeups) = (Arc::clone(&self.index), Arc::clone(&self.wakeups));
         let done: Completion = Box::new(move |result| {
             let result = result.map(|locations| note_locations(&shared, first, &terms, locations));
-            callback.io_completed(result.map_err(|e| io::Error::other(e.to_string())));
+            let result = result.map_err(|e| io::Error::other(e.to_string()));
+            wakeups.synced(first, || callback.io_completed(result));
         });
         self.log.write(records, true, done).await;
         Ok(())

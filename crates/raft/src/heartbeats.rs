@@ -23,7 +23,7 @@ mod tests;
 pub(crate) use participant::{Participant, ReplicaParts};
 
 use crate::Group;
-use crate::network::{NetworkFuture, RoundTrip};
+use crate::network::{NetworkFuture, PeakLatency};
 use crate::timing::Timing;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -56,6 +56,11 @@ pub trait HeartbeatNetwork: Send + Sync + 'static {
     /// Returns the response, or `None` if the peer's release does not support batches.
     fn send(&self, to: NodeId, batch: Bytes, timeout: Duration)
     -> NetworkFuture<'_, Option<Bytes>>;
+
+    /// Whether an injected fault drops the messages of a group. Its heartbeats must then not pass in a batch.
+    fn isolates(&self, _group: GroupId) -> bool {
+        false
+    }
 }
 
 /// Whether confirmed heartbeats give this node's leaders [read leases](crate::read_lease). Its voters honour the leases
@@ -68,7 +73,7 @@ pub struct Heartbeats {
     network: Arc<dyn HeartbeatNetwork>,
     timing: Timing,
     uses_leases: UsesLeases,
-    round_trip: Arc<RoundTrip>,
+    latency: Arc<PeakLatency>,
     state: Mutex<State>,
 }
 
@@ -125,8 +130,8 @@ impl Heartbeats {
         timing: Timing,
         uses_leases: UsesLeases,
     ) -> Arc<Heartbeats> {
-        let (round_trip, state) = Default::default();
-        Arc::new(Heartbeats { network, timing, uses_leases, round_trip, state })
+        let (latency, state) = Default::default();
+        Arc::new(Heartbeats { network, timing, uses_leases, latency, state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -156,7 +161,8 @@ impl Heartbeats {
             beats.iter().map(|beat| state.participants.get(&beat.group)?.upgrade()).collect()
         };
         let confirms = |(beat, participant): (&Beat, Option<Arc<Participant>>)| {
-            participant.is_some_and(|participant| participant.follow(from, beat, now))
+            !self.network.isolates(beat.group)
+                && participant.is_some_and(|participant| participant.follow(from, beat, now))
         };
         Ok(message::encode_confirmations(beats.iter().zip(participants).map(confirms)))
     }
@@ -182,7 +188,7 @@ impl Heartbeats {
     /// A commit is named at least one round late, because the next entries usually carry it for free. The more the node
     /// is overloaded, the longer it waits for them.
     fn commit_delay(&self) -> Duration {
-        (COMMIT_DELAY_ROUND_TRIPS * self.round_trip.get())
+        (COMMIT_DELAY_ROUND_TRIPS * self.latency.get())
             .clamp(self.timing.heartbeat() / 2, COMMIT_DELAY_MAX)
     }
 
@@ -221,6 +227,7 @@ impl Heartbeats {
     async fn send_round(self: Arc<Self>, mut listed: Vec<Listed>) {
         let (sent_at, lease_from) = (rt::now(), (self.uses_leases)().then(rt::uptime));
         let mut by_peer: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        listed.retain(|one| !self.network.isolates(one.listing.group));
         for (at, one) in listed.iter().enumerate() {
             if let Some(from) =
                 lease_from.filter(|_| rt::is_planted(rt::Planted::LeaseWithoutQuorum))
@@ -255,7 +262,7 @@ impl Heartbeats {
         if took > RESPONSE_TIMEOUT {
             return vec![Reply::Unreachable; beats];
         }
-        self.round_trip.record(took);
+        self.latency.record(took);
         let reply = |is_confirmed| if is_confirmed { Reply::Confirmed } else { Reply::Declined };
         match response.map(|response| message::decode_confirmations(&response, beats)) {
             Some(Ok(confirmations)) => confirmations.into_iter().map(reply).collect(),
@@ -264,11 +271,12 @@ impl Heartbeats {
     }
 }
 
-/// Sends the own heartbeats of the groups whose declining members have waited longest.
+/// Sends the own heartbeats of the groups whose declining members have waited longest. The region group comes first,
+/// because nodes of earlier releases always decline it.
 fn fall_back(listed: &[Listed]) {
     let waiting = listed.iter().filter_map(|one| Some((one.listing.declined_since?, one)));
     let mut waiting: Vec<(rt::Instant, &Listed)> = waiting.collect();
-    waiting.sort_by_key(|(since, _)| *since);
+    waiting.sort_by_key(|(since, one)| (one.listing.group != GroupId::Region, *since));
     for (_, one) in waiting.iter().take(rt::batch_size(FALLBACKS_MAX)) {
         one.participant.send_own_heartbeat();
     }

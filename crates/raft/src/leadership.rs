@@ -1,25 +1,33 @@
-//! Reports the changes of a replica's vote, role and membership.
+//! Reports the changes of a replica's vote, role and membership, and deposes a leader that its group has removed.
 //!
 //! openraft's server metrics also change with every message from the leader. One task filters those changes out, so
 //! that a write does not wake every task of the partition's followers.
 //!
 //! Tested by `heartbeats/tests.rs`.
 
+use crate::lazy_wakeups::LazyWakeups;
 use crate::machine::Machine;
 use crate::ticks::Ticks;
-use crate::types::Config;
+use crate::timing::Timing;
+use crate::types::{Config, LogId, Vote};
 use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+type Raft = openraft::Raft<Config, Machine>;
+
 /// Adjusts the timer and then notifies the channel, which closes when the replica stops.
 pub(crate) fn follow(
-    raft: &openraft::Raft<Config, Machine>,
+    raft: &Raft,
     tasks: &rt::TaskGroup,
     ticks: Arc<Ticks>,
+    wakeups: Arc<LazyWakeups>,
+    timing: Timing,
 ) -> watch::Receiver<()> {
     let (mut metrics, (changes, receiver)) = (raft.server_metrics(), watch::channel(()));
+    let raft = raft.clone();
     tasks.spawn(Box::pin(async move {
         let mut known = None;
         loop {
@@ -32,11 +40,40 @@ pub(crate) fn follow(
             if known.replace(current) != Some(current) {
                 ticks.refresh();
                 changes.send_replace(());
+                if let Some(removal) = removal(&metrics.borrow_watched()) {
+                    rt::spawn(step_down(raft.clone(), removal, timing));
+                }
             }
             if WatchReceiver::changed(&mut metrics).await.is_err() {
-                return;
+                return wakeups.stop();
             }
         }
     }));
     receiver
+}
+
+/// The vote of a leader, and the log id of the committed membership that lacks it.
+type Removal = (Vote, Option<LogId>);
+
+fn removal(metrics: &RaftServerMetrics<Config>) -> Option<Removal> {
+    let membership = &metrics.membership_config;
+    let is_removed = metrics.state.is_leader()
+        && membership.get_node(&metrics.id).is_none()
+        && membership.log_id() == metrics.committed_membership_config.log_id();
+    is_removed.then(|| (metrics.vote, *membership.log_id()))
+}
+
+/// Lets the members learn of the commit, asks the most advanced one to take over, and ends the leadership even if it
+/// does not. `None` if the removal no longer holds, or the replica has stopped.
+async fn step_down(raft: Raft, (vote, membership): Removal, timing: Timing) -> Option<()> {
+    rt::sleep(Timing::REGIONAL.heartbeat()).await;
+    removal(&raft.server_metrics().borrow_watched()).filter(|now| *now == (vote, membership))?;
+    let metrics = raft.metrics().borrow_watched().clone();
+    let matched = metrics.replication.unwrap_or_default();
+    let voters = metrics.membership_config.voter_ids();
+    if let Some(successor) = voters.max_by_key(|voter| matched.get(voter).copied().flatten()) {
+        raft.trigger().transfer_leader(successor).await.ok()?;
+    }
+    rt::sleep(timing.heartbeat()).await;
+    raft.trigger().refresh_server_state(Some(vote), membership).await.ok()
 }

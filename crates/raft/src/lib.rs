@@ -16,6 +16,7 @@ mod floor;
 mod group;
 mod group_log;
 pub mod heartbeats;
+mod lazy_wakeups;
 mod leadership;
 pub mod log;
 pub mod machine;

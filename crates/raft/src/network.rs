@@ -12,8 +12,8 @@ mod adaptive_timeout;
 mod campaign_delay;
 mod commit_notice;
 mod local_acks;
+mod peak_latency;
 mod pipelined;
-mod round_trip;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ pub(crate) use campaign_delay::CampaignDelay;
 pub(crate) use commit_notice::CommitNotices;
 pub use commit_notice::Deferral;
 pub(crate) use local_acks::LocalAcks;
-pub(crate) use round_trip::RoundTrip;
+pub(crate) use peak_latency::PeakLatency;
 
 use crate::Timing;
 use crate::codec::{
@@ -29,6 +29,7 @@ use crate::codec::{
     encode_snapshot_head,
 };
 use crate::floor::Floor;
+use crate::lazy_wakeups::{LazyWakeups, ResponseWaker};
 use crate::purge::Holds;
 use crate::read_lease::ReadLease;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
@@ -51,7 +52,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 use pipelined::Pipeline;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ pub enum SendError {
 
 /// Carries messages of groups between nodes.
 pub trait Network: Send + Sync + 'static {
-    /// Sends one message ([`Request`]) and waits for its answer ([`Response`]).
+    /// Sends one message ([`Request`]) and waits for its [`Response`], for at most `timeout`.
     fn call(
         &self,
         to: NodeId,
@@ -105,7 +106,7 @@ pub trait Network: Send + Sync + 'static {
 }
 
 /// Set once the replica takes part in batched heartbeats.
-pub(crate) type NodeRoundTrip = Arc<OnceLock<Arc<RoundTrip>>>;
+pub(crate) type NodeLatency = Arc<OnceLock<Arc<PeakLatency>>>;
 
 /// Makes a group's connections.
 pub(crate) struct Links {
@@ -117,8 +118,9 @@ pub(crate) struct Links {
     pub(crate) local_acks: Arc<LocalAcks>,
     pub(crate) read_lease: Arc<ReadLease>,
     pub(crate) campaign_delay: Arc<CampaignDelay>,
-    pub(crate) round_trip: NodeRoundTrip,
+    pub(crate) latency: NodeLatency,
     pub(crate) timing: Timing,
+    pub(crate) wakeups: Arc<LazyWakeups>,
 }
 
 /// One group's connection to one member.
@@ -132,9 +134,10 @@ pub(crate) struct Link {
     local_acks: Arc<LocalAcks>,
     read_lease: Arc<ReadLease>,
     campaign_delay: Arc<CampaignDelay>,
-    round_trip: NodeRoundTrip,
+    latency: NodeLatency,
     is_for_heartbeats: bool,
     adaptive_timeout: AdaptiveTimeout,
+    response_waker: Arc<ResponseWaker>,
     /// Replaces sequential appends in a group that spans regions.
     pipeline: Option<Arc<Pipeline>>,
 }
@@ -153,6 +156,8 @@ impl RaftNetworkFactory<Config> for Links {
 
 impl Links {
     fn link(&self, to: NodeId, is_for_heartbeats: bool) -> Link {
+        let notices = Arc::clone(&self.commit_notices);
+        let withholds_commits = Box::new(move || notices.current_deferral() == Deferral::Heartbeat);
         Link {
             group: self.group,
             floor: Arc::clone(&self.floor),
@@ -163,9 +168,10 @@ impl Links {
             local_acks: Arc::clone(&self.local_acks),
             read_lease: Arc::clone(&self.read_lease),
             campaign_delay: Arc::clone(&self.campaign_delay),
-            round_trip: Arc::clone(&self.round_trip),
+            latency: Arc::clone(&self.latency),
             is_for_heartbeats,
             adaptive_timeout: AdaptiveTimeout::default(),
+            response_waker: ResponseWaker::new(Arc::clone(&self.wakeups), withholds_commits),
             pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, to, is_for_heartbeats)),
         }
     }
@@ -190,9 +196,18 @@ pub(crate) async fn call(
     message: Bytes,
     timeout: Duration,
 ) -> Result<Response, SendError> {
-    let answer = rt::timeout(timeout, network.call(to, group, message, timeout)).await;
-    let answer = answer.map_err(|late| SendError::NoAnswer(late.to_string()))??;
-    decode_response(&answer).map_err(|e| SendError::NoAnswer(e.to_string()))
+    let response = network.call(to, group, message, timeout).await?;
+    decode_response(&response).map_err(|e| SendError::NoAnswer(e.to_string()))
+}
+
+/// Enforces the timeout of [`Network::call`], for a network that has no timers of its own.
+pub fn with_timeout<'a>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Bytes, SendError>> + Send + 'a,
+) -> NetworkFuture<'a, Bytes> {
+    Box::pin(async move {
+        rt::timeout(timeout, call).await.map_err(|late| SendError::NoAnswer(late.to_string()))?
+    })
 }
 
 fn mismatched_response() -> RPCError<Config> {
@@ -276,16 +291,16 @@ impl RaftNetworkV2<Config> for Link {
             return if has_confirmed { Ok(Ok(range.last)) } else { Err(silent()) };
         }
         self.read_lease.report_commit(rpc.leader_commit);
-        let answer = if rpc.entries.is_empty() {
-            self.ask(Request::Append(rpc), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)).await
-        } else {
+        let answer = if let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index) {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
             let (bytes, began) = (message.len(), rt::now());
-            let round_trip = self.round_trip.get().map_or(Duration::ZERO, |it| it.get());
+            let round_trip = self.latency.get().map_or(Duration::ZERO, |it| it.get());
             let timeout = self.adaptive_timeout.timeout(bytes) + ROUND_TRIPS_ALLOWED * round_trip;
-            let answer = self.send(message, timeout).await;
+            let answer = self.response_waker.wait(last, pin!(self.send(message, timeout))).await;
             self.adaptive_timeout.learn(bytes, began.elapsed(), answer.is_ok());
             answer
+        } else {
+            self.ask(Request::Append(rpc), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)).await
         };
         range.result(answer?)
     }

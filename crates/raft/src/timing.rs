@@ -4,7 +4,7 @@
 
 use meridian_base::GroupId;
 use meridian_runtime as rt;
-use openraft::SnapshotPolicy;
+use openraft::{SnapshotPolicy, StepDownPolicy};
 use std::time::Duration;
 
 /// Entries between two points at which the engine is made durable and the log may be purged.
@@ -81,6 +81,8 @@ impl Timing {
             enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
+            // `leadership.rs` does this. openraft's task for it would wake with every message.
+            removed_leader_step_down: StepDownPolicy::Never,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
             // What goes, and when, says `purge.rs`.
             max_in_snapshot_log_to_keep: u64::MAX,

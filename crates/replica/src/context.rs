@@ -53,7 +53,7 @@ pub struct NodeContext {
     pub hosting: Arc<Hosting>,
     pub peers: Peers,
     pub network: Arc<PeerNetwork>,
-    /// The batched heartbeats of its partitions.
+    /// The batched heartbeats of its partitions and of the region group.
     pub heartbeats: Arc<Heartbeats>,
     pub items: Items,
     pub notices: Arc<NoticeStore>,

@@ -97,6 +97,10 @@ fn send_error(error: CallError) -> SendError {
 }
 
 impl HeartbeatNetwork for PeerNetwork {
+    fn isolates(&self, group: GroupId) -> bool {
+        self.peers.drops(Kind::Raft, &group.to_u64().to_be_bytes())
+    }
+
     fn send(
         &self,
         to: NodeId,

@@ -34,6 +34,8 @@ type Member = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
     static CURRENT: Cell<Option<TaskGroup>> = const { Cell::new(None) };
+    /// The group whose members [`TaskGroup::wake_lazily`] is waking. It is only compared.
+    static LAZY: Cell<*const Shared> = const { Cell::new(std::ptr::null()) };
 }
 
 /// A handle to a group. Its tokio task exists for as long as it has members.
@@ -77,6 +79,26 @@ impl TaskGroup {
         self.0.wake(SPAWNED);
         if needs_executor {
             self.start_executor();
+        }
+    }
+
+    /// Runs `wake`. The members that it wakes are polled in the next turn, but do not cause one. That saves a turn if
+    /// another event is about to follow. The caller must ensure such an event, or [`TaskGroup::flush`].
+    pub fn wake_lazily(&self, wake: impl FnOnce()) {
+        struct Restore(*const Shared);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                LAZY.set(self.0);
+            }
+        }
+        let _restore = Restore(LAZY.replace(Arc::as_ptr(&self.0)));
+        wake();
+    }
+
+    /// Causes a turn if members were woken lazily.
+    pub fn flush(&self) {
+        if self.0.ready.load(Acquire) != 0 {
+            self.0.wake(0);
         }
     }
 
@@ -131,7 +153,11 @@ impl Wake for MemberWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.shared.wake(self.bit);
+        if LAZY.get() == Arc::as_ptr(&self.shared) {
+            self.shared.ready.fetch_or(self.bit, AcqRel);
+        } else {
+            self.shared.wake(self.bit);
+        }
     }
 }
 
@@ -312,6 +338,31 @@ mod tests {
         let (done, is_done) = oneshot::channel();
         group.spawn(Box::pin(async { done.send(()).unwrap() }));
         is_done.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_is_woken_lazily_waits_for_another_event_or_a_flush() {
+        let (group, (report, mut reports)) = (TaskGroup::default(), mpsc::channel(8));
+        let [first, second, third] = [1, 2, 3].map(|number| {
+            let (report, (wake, woken)) = (report.clone(), oneshot::channel::<()>());
+            group.spawn(Box::pin(async move {
+                let _ = woken.await;
+                report.try_send(number).unwrap();
+            }));
+            wake
+        });
+        let mut polled = async || {
+            crate::sleep(std::time::Duration::from_secs(1)).await;
+            Vec::from_iter(std::iter::from_fn(|| reports.try_recv().ok()))
+        };
+        assert_eq!(polled().await, []);
+        group.wake_lazily(|| drop(first));
+        assert_eq!(polled().await, []);
+        drop(second);
+        assert_eq!(polled().await, [1, 2]);
+        group.wake_lazily(|| drop(third));
+        group.flush();
+        assert_eq!(polled().await, [3]);
     }
 
     fn order(seed: u64) -> Vec<u8> {

@@ -222,6 +222,10 @@ impl ControlGroups {
         let options = GroupOptions { node: self.id(), group, log, network, machine, timing };
         let opened = Group::open(options).await.map_err(|e| e.to_string())?;
         opened.raise_floor(self.identity_file.floor(group.to_u64()));
+        // The global group has another timing.
+        if group == GroupId::Region {
+            self.heartbeats.add(&opened);
+        }
         Ok(opened)
     }
 }

@@ -60,13 +60,10 @@ impl Group {
     /// Applies everything that its leader had committed before the call. `None` if that does not succeed in time.
     #[boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Option<()> {
-        let caught_up = async {
-            match self.leading() {
-                Some(_) => self.read_barrier().await.ok(),
-                None => self.apply_leader_commit(timeout).await,
-            }
-        };
-        rt::timeout(timeout, caught_up).await.ok()?
+        match self.leading() {
+            Some(_) => rt::timeout(timeout, self.read_barrier()).await.ok()?.ok(),
+            None => self.apply_leader_commit(timeout).await,
+        }
     }
 
     fn is_subscribed(&self) -> bool {
@@ -85,18 +82,17 @@ impl Group {
             return;
         }
         let (term, began) = (self.vote().leader_id.term, rt::now());
-        let is_current =
-            rt::timeout(SUBSCRIBE_TIMEOUT, self.apply_leader_commit(SUBSCRIBE_TIMEOUT)).await;
-        let duration = if is_current == Ok(Some(())) { SUBSCRIBED_FOR } else { BACKOFF };
+        let is_current = self.apply_leader_commit(SUBSCRIBE_TIMEOUT).await.is_some();
+        let duration = if is_current { SUBSCRIBED_FOR } else { BACKOFF };
         *self.subscription.until.lock().expect("no holder panics") = Some((term, began + duration));
     }
 
     async fn apply_leader_commit(&self, timeout: Duration) -> Option<()> {
         let leader = self.leader().filter(|leader| *leader != self.node)?;
-        let message = Bytes::from(encode_request(&Request::ReadIndex));
+        let (message, began) = (Bytes::from(encode_request(&Request::ReadIndex)), rt::now());
         let response = call(self.network.as_ref(), leader, self.id, message, timeout);
         let Ok(Response::ReadIndex(_, Some(commit))) = response.await else { return None };
-        let wait = self.raft.wait(Some(timeout));
+        let wait = self.raft.wait(Some(timeout.saturating_sub(began.elapsed())));
         wait.applied_index_at_least(Some(commit.index), "a read").await.ok().map(drop)
     }
 }

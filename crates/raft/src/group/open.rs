@@ -81,7 +81,7 @@ impl Group {
         log.adopt(position, node).await?;
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
-        let (commit_notices, local_acks, round_trip) = Default::default();
+        let (commit_notices, local_acks, latency) = Default::default();
         let floor = Arc::<Floor>::default();
         let links = Links {
             group,
@@ -93,7 +93,8 @@ impl Group {
             local_acks: Arc::clone(&local_acks),
             read_lease: Arc::clone(&read_lease),
             campaign_delay: Arc::default(),
-            round_trip: Arc::clone(&round_trip),
+            latency: Arc::clone(&latency),
+            wakeups: Arc::clone(&log.wakeups),
         };
         let raft = Raft::build(node.0, Arc::new(config), links, log.clone(), machine.clone())
             .await
@@ -103,7 +104,8 @@ impl Group {
         node_log.opened(group.to_u64());
         tasks.spawn(Box::pin(purge::follow(raft.clone(), durable.clone(), Arc::clone(&holds))));
         let ticks = Arc::new(Ticks::new(raft.clone(), node));
-        let leadership = leadership::follow(&raft, &tasks, Arc::clone(&ticks));
+        let leadership =
+            leadership::follow(&raft, &tasks, Arc::clone(&ticks), Arc::clone(&log.wakeups), timing);
         let wide_area = timing.round_trip_ms.map(|_| {
             let (raft, network) = (raft.clone(), Arc::clone(&network));
             Arc::new(WideArea { group, node, raft, network, timing })
@@ -123,7 +125,7 @@ impl Group {
             ticks: Arc::clone(&ticks),
             election_guard: Arc::clone(&election_guard),
             timing,
-            round_trip,
+            latency,
             local_acks,
             read_lease: Arc::clone(&read_lease),
             commit_notices: Arc::clone(&commit_notices),

@@ -81,10 +81,10 @@ impl Network for Wires {
         to: NodeId,
         _group: GroupId,
         message: Bytes,
-        _limit: Duration,
+        timeout: Duration,
     ) -> NetworkFuture<'_, Bytes> {
         let slow = if message.len() < LARGE { Duration::ZERO } else { *self.slow.lock().unwrap() };
-        Box::pin(async move {
+        crate::network::with_timeout(timeout, async move {
             // Dropped meanwhile, it never arrives.
             meridian_runtime::sleep(slow).await;
             self.target(to)?.handle(&message).await.map_err(SendError::NoAnswer)

@@ -18,7 +18,7 @@ use crate::election_guard::ElectionGuard;
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::machine::Machine;
-use crate::network::{CommitNotices, LocalAcks, NodeRoundTrip};
+use crate::network::{CommitNotices, LocalAcks, NodeLatency};
 use crate::read_lease::ReadLease;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
@@ -49,7 +49,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) ticks: Arc<Ticks>,
     pub(crate) election_guard: Arc<ElectionGuard>,
     pub(crate) timing: Timing,
-    pub(crate) round_trip: NodeRoundTrip,
+    pub(crate) latency: NodeLatency,
     pub(crate) local_acks: Arc<LocalAcks>,
     pub(crate) read_lease: Arc<ReadLease>,
     pub(crate) commit_notices: Arc<CommitNotices>,
@@ -109,7 +109,7 @@ impl Participant {
 
     pub(super) fn join(&self, heartbeats: &Arc<Heartbeats>) {
         let _ = self.heartbeats.set(Arc::downgrade(heartbeats));
-        let _ = self.replica.round_trip.set(Arc::clone(&heartbeats.round_trip));
+        let _ = self.replica.latency.set(Arc::clone(&heartbeats.latency));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -198,6 +198,8 @@ impl Participant {
         let mut state = self.state();
         self.schedule_election(&state, round.next);
         let mut listing = self.listing().filter(|_| !self.replica.ticks.is_suspended());
+        let needs_followers = listing.as_ref().is_some_and(|it| it.confirmations_needed() > 0);
+        self.replica.log.wakeups.flush(&self.replica.tasks, needs_followers);
         let busy_at = listing.as_ref().filter(|it| !it.is_idle).map(|it| it.applied);
         let is_slow =
             std::mem::replace(&mut state.busy_at, busy_at) == busy_at && busy_at.is_some();
@@ -236,7 +238,10 @@ impl Participant {
 
     /// Extends the read lease, after a quorum has confirmed a heartbeat. `sent_at` is on [`rt::uptime`].
     pub(super) fn renew_read_lease(&self, sent: &Listing, sent_at: Duration) {
-        self.replica.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
+        // The voters of a control group keep no promise across a restart.
+        if matches!(sent.group, GroupId::Partition(_)) {
+            self.replica.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
+        }
     }
 
     pub(super) fn record(

@@ -2,6 +2,7 @@
 
 mod commit_notices;
 mod eviction;
+mod lazy_wakeups;
 mod lease;
 mod overload;
 mod read_lease;
@@ -10,7 +11,7 @@ use super::*;
 use crate::codec::{Request, decode_request};
 use crate::group::tests::Journal;
 use crate::log::{LogOptions, NodeLog};
-use crate::network::{Network, SendError};
+use crate::network::{Network, SendError, with_timeout};
 use crate::snapshot::Chunks;
 use crate::{GroupOptions, ProposeError};
 use meridian_base::PartitionId;
@@ -42,6 +43,8 @@ struct World {
     delay: Duration,
     /// Added to the messages of single groups.
     append_delay: Duration,
+    /// Added to the responses of a node to those messages.
+    response_delays: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Clone, Default)]
@@ -65,9 +68,9 @@ impl Network for Port {
         to: NodeId,
         id: GroupId,
         message: Bytes,
-        _: Duration,
+        timeout: Duration,
     ) -> NetworkFuture<'_, Bytes> {
-        Box::pin(async move {
+        with_timeout(timeout, async move {
             let is_vote = matches!(decode_request(&message), Ok(Request::PreVote(_)));
             self.1.world().messages += 1;
             self.1.world().votes += usize::from(is_vote);
@@ -75,11 +78,20 @@ impl Network for Port {
             if !delay.is_zero() {
                 rt::sleep(delay).await;
             }
-            self.travel(to).await;
-            let group = self.1.world().groups[&(to, id)].clone();
-            let response = group.handle(&message).await;
-            rt::sleep(ONE_WAY).await;
-            response.map_err(SendError::NoAnswer)
+            let port = Port(self.0, self.1.clone());
+            let delay = self.1.world().response_delays.get(&to).copied();
+            let exchange = async move {
+                port.travel(to).await;
+                let group = port.1.world().groups[&(to, id)].clone();
+                let response = group.handle(&message).await;
+                rt::sleep(ONE_WAY + delay.unwrap_or_default()).await;
+                response.map_err(SendError::NoAnswer)
+            };
+            match delay {
+                // As on a real network, only the response then wakes the caller.
+                Some(_) => rt::spawn(exchange).await.unwrap(),
+                None => exchange.await,
+            }
         })
     }
 
@@ -235,6 +247,25 @@ fn a_write_does_not_wake_the_watchers_of_a_follower() {
         assert!(rt::timeout(Duration::from_secs(1), watch.changed()).await.is_err());
         cluster.groups(1)[0].hand_over(NodeId(3)).await.unwrap();
         rt::timeout(Duration::from_secs(1), watch.changed()).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn a_removed_leader_hands_over_and_steps_down_even_if_nobody_takes_over() {
+    simulate(3, |cluster| async move {
+        let others = BTreeSet::from([NODES[1], NODES[2]]);
+        let leaders = |at: usize| {
+            (1..=3).filter(|node| cluster.groups(*node)[at].leading().is_some()).collect::<Vec<_>>()
+        };
+        cluster.groups(1)[0].change_voters(&others, false).await.unwrap();
+        pass(400).await;
+        assert!(leaders(0).iter().any(|node| *node != 1), "before any election timeout");
+
+        let removed = &cluster.groups(1)[1];
+        removed.change_voters(&others, false).await.unwrap();
+        cluster.cut(&ISOLATED);
+        pass(400).await;
+        assert!(removed.status().matched.is_empty(), "it still replicates");
     });
 }
 

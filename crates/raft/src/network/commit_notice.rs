@@ -80,7 +80,7 @@ impl CommitNotices {
         self.flush.notify_waiters();
     }
 
-    fn current_deferral(&self) -> Deferral {
+    pub(super) fn current_deferral(&self) -> Deferral {
         let mut state = self.state();
         state.expedited_until.take_if(|until| *until <= rt::now());
         if state.expedited_until.is_some() { Deferral::None } else { state.deferral }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
 use meridian_raft::codec::{AppendResponse, Request, Response, decode_request, encode_response};
 use meridian_raft::heartbeats::HeartbeatNetwork;
-use meridian_raft::network::{Network, NetworkFuture, SendError};
+use meridian_raft::network::{Network, NetworkFuture, SendError, with_timeout};
 use meridian_raft::snapshot::Chunks;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
@@ -238,16 +238,18 @@ impl Network for NodeNetwork {
         to: NodeId,
         _group: GroupId,
         message: Bytes,
-        _limit: Duration,
+        timeout: Duration,
     ) -> NetworkFuture<'_, Bytes> {
         let early = self.net.bug == Some(Bug::AckBeforeQuorum) && carries_entries(&message);
         let told = self.send(to, Delivery::Message(message));
         if early {
             let success = encode_response(&Response::Append(AppendResponse::Success));
             let response = rt::timeout(FALSE_ACK_AFTER, answer_of(told));
-            return Box::pin(async move { response.await.unwrap_or(Ok(Bytes::from(success))) });
+            return with_timeout(timeout, async move {
+                response.await.unwrap_or(Ok(Bytes::from(success)))
+            });
         }
-        Box::pin(answer_of(told))
+        with_timeout(timeout, answer_of(told))
     }
 
     fn transfer(

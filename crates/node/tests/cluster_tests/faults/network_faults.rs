@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::testing::{Cluster, eventually, region_fault};
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{Fault, FaultKind, Target, Traffic};
-use meridian_base::NodeId;
+use meridian_base::{GroupId, NodeId};
 use meridian_replica::messages::regions::RegionsRequest;
 use std::time::Duration;
 
@@ -59,6 +59,29 @@ async fn an_isolated_zone_keeps_the_connections_between_its_nodes() {
     eventually("the zone's nodes reach each other", async || reaches(2, 3).await).await;
     cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     eventually("the zone is reachable", async || reaches(1, 2).await).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_leader_without_control_traffic_is_replaced() {
+    let cluster = Cluster::start_with(3, |options| options.region = "region-1".into()).await;
+    let leaders = || {
+        let leads = |id: &usize| {
+            let group = cluster.node(*id).hosting.group(GroupId::Region);
+            group.is_some_and(|group| group.leading().is_some())
+        };
+        Vec::from_iter((1..=3).filter(leads))
+    };
+    let mut node = 0;
+    eventually("the region has a leader", async || {
+        leaders().first().map(|leader| node = *leader).is_some()
+    })
+    .await;
+    let target = Target::Node { node: cluster.node(node).id().0 };
+    let fault = [Fault { id: "f1".into(), kind: isolate(Traffic::Control), target }];
+    cluster.node(node).faults.set_network_faults(&fault);
+    eventually("another node leads", async || leaders().iter().any(|id| *id != node)).await;
+    cluster.node(node).faults.set_network_faults(&[]);
     cluster.stop().await;
 }
 

@@ -11,9 +11,9 @@ const DECAY: u64 = 16;
 
 /// A decaying maximum, in microseconds.
 #[derive(Default)]
-pub(crate) struct RoundTrip(AtomicU64);
+pub(crate) struct PeakLatency(AtomicU64);
 
-impl RoundTrip {
+impl PeakLatency {
     pub(crate) fn record(&self, took: Duration) {
         let (sample, known) =
             (u64::try_from(took.as_micros()).unwrap_or(u64::MAX), self.0.load(Relaxed));
