@@ -31,6 +31,7 @@ mod publisher;
 mod reads;
 pub mod region_selector;
 mod regional;
+mod rotation;
 pub mod simulation;
 mod slow_nodes;
 mod standby;

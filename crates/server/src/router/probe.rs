@@ -5,6 +5,7 @@ use super::membership::Membership;
 use super::node::Node;
 use super::node_admin::NodeAdmin;
 use super::region_selector::{Record, Status};
+use super::rotation::Rotation;
 use super::{Course, Shared, handover, table_routes};
 use crate::config::RouterConfig;
 use crate::http::NODE;
@@ -200,6 +201,7 @@ pub(super) async fn learn(shared: Arc<Shared>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut turn = 0;
     let mut membership = Membership::default();
+    let mut rotations = Vec::from_iter(config.regions.iter().map(|_| Rotation::default()));
     loop {
         ticks.tick().await;
         turn += 1;
@@ -207,10 +209,12 @@ pub(super) async fn learn(shared: Arc<Shared>) {
         // In turn the current region's nodes and those of the others: each may be cut off.
         let at = if turn % 2 == 0 { region } else { turn / 2 % config.regions.len() };
         let endpoints = shared.admin_endpoints(at);
-        let Some(endpoint) = endpoints.get(turn / 2 % endpoints.len().max(1)) else { continue };
+        let Some(endpoint) = rotations[at].pick(&endpoints) else { continue };
         let client = NodeAdmin::new(&shared, endpoint, LEARN_TIMEOUT + config.latency);
-        // A node that does not answer is no news: the probes see it.
-        let Ok(answer) = client.get("/admin/regions").await else { continue };
+        let response = client.get("/admin/regions").await;
+        rotations[at].record(endpoint, response.is_ok());
+        // The probes report a node that does not respond.
+        let Ok(answer) = response else { continue };
         membership.follow(&shared, &answer);
         absorb(&shared, &answer);
     }
