@@ -133,11 +133,16 @@ pub struct TableSplitRequest {
     /// Confirms that the outcome of `number` was received.
     #[serde(default)]
     pub acknowledge: bool,
+    /// The table of `number`, whose name a swap may have changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_id: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TableSplit {
+    /// Nodes before 0.5.0 omit it.
+    pub table_id: Option<String>,
     pub number: u64,
     pub state: OperationState,
     /// Why it failed.

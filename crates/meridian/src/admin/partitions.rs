@@ -45,13 +45,15 @@ pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow
 
 /// Has the cluster split every partition, and waits. The timeout applies to each partition.
 async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
-    let send = async |number: Option<u64>| {
-        let request = TableSplitRequest { table: table.to_owned(), number, acknowledge: false };
+    let send = async |request: TableSplitRequest| {
         cluster.change(&calls::split_table(&request), None).await
     };
-    let (mut split, mut advanced) = (send(None).await?, Instant::now());
+    let start = TableSplitRequest { table: table.to_owned(), ..TableSplitRequest::default() };
+    let (mut split, mut advanced) = (send(start.clone()).await?, Instant::now());
+    let poll =
+        TableSplitRequest { number: Some(split.number), table_id: split.table_id.clone(), ..start };
     while split.state == OperationState::Running {
-        let failure = match send(Some(split.number)).await {
+        let failure = match send(poll.clone()).await {
             Ok(latest) if latest == split => "no partition was split in time".to_owned(),
             Ok(latest) => {
                 (split, advanced) = (latest, Instant::now());
@@ -69,7 +71,7 @@ async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
             );
         }
     }
-    cluster.receipts.add(Receipt::TableSplit { table: table.to_owned(), number: split.number });
+    cluster.receipts.add(Receipt::TableSplit(poll));
     if split.state != OperationState::Completed {
         let (done, rest) = (split.splits.len(), &split.pending);
         bail!(

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 pub(super) enum Receipt {
     RestoreJob(RestoreJobId),
-    TableSplit { table: String, number: u64 },
+    TableSplit(TableSplitRequest),
 }
 
 /// The outcomes that a command has received and not yet acknowledged.
@@ -30,8 +30,8 @@ pub(super) async fn send(cluster: &Cluster) {
             Receipt::RestoreJob(id) => {
                 cluster.first(&calls::acknowledge_restore_job(&id)).await.map(drop)
             }
-            Receipt::TableSplit { table, number } => {
-                let request = TableSplitRequest { table, number: Some(number), acknowledge: true };
+            Receipt::TableSplit(request) => {
+                let request = TableSplitRequest { acknowledge: true, ..request };
                 cluster.change(&calls::split_table(&request), None).await.map(drop)
             }
         };

@@ -127,7 +127,11 @@ pub async fn table_split(
     allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     let state = node.await_region_quorum().await?;
     let name = &request.table;
-    let table = state.tables().get(name).ok_or_else(|| no_table(node, name))?.id;
+    let record = match request.table_id.as_ref().filter(|_| request.number.is_some()) {
+        Some(id) => state.tables().values().find(|table| table.id.0.to_string() == *id),
+        None => state.tables().get(name),
+    };
+    let table = record.ok_or_else(|| no_table(node, name))?.id;
     let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();
     let at_ms = node.options.clock.now_ms();
     let (number, change) = match (request.number, latest(&state)) {
@@ -168,7 +172,8 @@ pub async fn table_split(
         .iter()
         .map(|it| Split { partition: it.parent.0, children: it.children.map(|id| id.0).to_vec() });
     let pending = split.pending.iter().map(|id| id.0).collect();
-    Ok(TableSplit { number, state, failure, splits: splits.collect(), pending })
+    let table_id = Some(table.0.to_string());
+    Ok(TableSplit { table_id, number, state, failure, splits: splits.collect(), pending })
 }
 
 fn no_table(node: &Node, table: &str) -> AdminError {

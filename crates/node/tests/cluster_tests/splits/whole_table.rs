@@ -2,8 +2,9 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::suspend_planner;
-use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::cluster_tests::harness::testing::{Cluster, answered, definition, eventually};
 use futures_util::FutureExt;
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
 use meridian_api::backend::Backend;
 use meridian_node::Node;
@@ -15,7 +16,7 @@ use meridian_storage::EngineKind;
 use std::sync::Arc;
 
 async fn send(node: &Node, number: Option<u64>, acknowledge: bool) -> TableSplit {
-    let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge };
+    let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge, table_id: None };
     answered(async || table_split(node, &request).await).await
 }
 
@@ -96,5 +97,28 @@ async fn an_evacuation_fails_a_table_split_and_prevents_the_next() {
     assert!(failure.contains("the region is not Active"), "{failure}");
     let request = TableSplitRequest { table: "t".to_owned(), ..Default::default() };
     assert!(table_split(node, &request).await.is_err());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_split_is_followed_through_a_swap() {
+    let cluster = Cluster::start(1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    node.create_table("u", definition(), Vec::new()).await.unwrap();
+    eventually("the table serves", async || node.table("u").is_some_and(|it| it.serves())).await;
+    suspend_planner(node, true);
+    let started = send(node, None, false).await;
+    let swap = || AdminCall::TableSwap { first: "t".to_owned(), second: "u".to_owned() };
+    answered(async || node.call(swap()).await).await;
+    let (table, table_id) = ("t".to_owned(), started.table_id.clone());
+    let poll = TableSplitRequest { table, table_id, number: Some(1), acknowledge: false };
+    suspend_planner(node, false);
+    eventually("it has completed", async || {
+        table_split(node, &poll).await.is_ok_and(|it| it.state == OperationState::Completed)
+    })
+    .await;
+    let partitions = |name| node.table(name).unwrap().partitions.len();
+    assert_eq!(partitions("u"), 2 * partitions("t"));
     cluster.stop().await;
 }

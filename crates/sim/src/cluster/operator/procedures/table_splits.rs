@@ -37,25 +37,30 @@ async fn split(operator: &mut Session, region: usize, before: &[PartitionId]) ->
     let (world, table) = (Arc::clone(&operator.world), operator.world.plan.split_table);
     let site = world.hosts_of(region).first()?.site;
     let is_inside = |host: &Host| host.site == site;
-    let call = |number, acknowledge| {
-        AdminCall::TableSplit(TableSplitRequest { table: table.to_owned(), number, acknowledge })
-    };
-    let mut report: TableSplit = decode(&operator.call(is_inside, call(None, false)).await.ok()?);
+    let start = TableSplitRequest { table: table.to_owned(), ..TableSplitRequest::default() };
+    let start_call = AdminCall::TableSplit(start.clone());
+    let mut report: TableSplit = decode(&operator.call(is_inside, start_call.clone()).await.ok()?);
     world.journal.event(Event::TableSplit, format_args!("{table} in {site}"));
-    let number = report.number;
+    let poll = TableSplitRequest {
+        number: Some(report.number),
+        table_id: report.table_id.clone(),
+        ..start
+    };
+    let call =
+        |acknowledge| AdminCall::TableSplit(TableSplitRequest { acknowledge, ..poll.clone() });
     while report.state == OperationState::Running {
         if *world.end_load.borrow() {
             return None;
         }
-        match operator.call(is_inside, call(Some(number), false)).await {
+        match operator.call(is_inside, call(false)).await {
             Ok(response) => report = decode(&response),
             Err(why) => operator.wait(why).await,
         }
     }
     if report.state == OperationState::Completed {
-        check(operator, is_inside, &report, before, call(None, false)).await;
+        check(operator, is_inside, &report, before, start_call).await;
     }
-    operator.call(is_inside, call(Some(number), true)).await.ok().map(drop)
+    operator.call(is_inside, call(true)).await.ok().map(drop)
 }
 
 async fn check(
@@ -69,6 +74,7 @@ async fn check(
     world.journal.count(Event::TableSplitCompleted);
     let nodes = world.hosts_where(is_inside).into_iter().filter_map(|host| host.node());
     let tables = nodes.filter_map(|node| node.catalog().table(world.plan.split_table).cloned());
+    let tables = tables.filter(|table| Some(table.id.0.to_string()) == report.table_id);
     let mut informed = tables.filter(|table| {
         table
             .requested_split
@@ -82,9 +88,11 @@ async fn check(
         let detail = format!("{report:?}, but the partitions were {before:?} and are {routed:?}");
         return world.journal.violation(PROPERTY, detail);
     }
-    // It is not acknowledged yet.
+    // It is not acknowledged yet. After a swap, the repetition is about another table.
     if let Ok(response) = operator.call(is_inside, repetition).await
-        && decode::<TableSplit>(&response) != *report
+        && let repeated = decode::<TableSplit>(&response)
+        && repeated.table_id == report.table_id
+        && repeated != *report
     {
         world.journal.violation(PROPERTY, format!("{report:?} is repeated as {response}"));
     }
