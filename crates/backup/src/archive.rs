@@ -1,13 +1,4 @@
-//! The point-in-time archive. For a table with recovery enabled, each partition's leader uploads
-//! its changes to an object store. For a table that is being restored, each partition's leader
-//! loads its data from there.
-//!
-//! # Invariants
-//!
-//! - Only a leader archives or restores. Objects that a former leader still uploads have the same
-//!   content.
-//! - A slow or unavailable object store does not slow down writes, because changes wait in the
-//!   change log.
+//! The archive and the vaults as one node uses them: their settings, their stores, and what its tasks share.
 //!
 //! Tested by `cluster_tests/backup/archive.rs`.
 
@@ -20,20 +11,23 @@ use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
-use crate::workspace::{MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
+use crate::workspace::{LoadTurns, MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::Restorable;
-use meridian_archive::{ArchivedPartition, MasterKey, Prefix, Subject, TableMeta};
-use meridian_base::{PartitionId, TableId, boxed};
+use meridian_archive::{
+    ArchiveError, ArchivedPartition, MasterKey, Prefix, Subject, TableMeta, base_min_after,
+};
+use meridian_base::{Clock, PartitionId, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RegionState, RestoreSource,
-    TableRecord,
+    ArchiveOwner, BackupCommand, BackupKind, BackupRecord, Command, PartitionRecord, RegionState,
+    RestoreSource, ScrubFinding, TableRecord,
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
 use meridian_derive::ThreadSafe;
 use meridian_replica::context::NodeContext;
+use meridian_replica::control::control_client::ProposalError;
 use meridian_runtime as rt;
 use object_store::ObjectStore;
 use std::collections::BTreeMap;
@@ -57,6 +51,7 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The default of `archive_interval_s`.
 pub const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 const TAIL_AGE: Duration = Duration::from_secs(300);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Requests that can wait are spaced by this many upload intervals.
 const INTERVALS_PER_PACED_REQUEST: u32 = 3;
 /// How long one attempt of a request to a bucket may make no progress.
@@ -78,6 +73,8 @@ pub struct ArchiveOptions {
     pub upload_interval: Duration,
     /// The age from which a partition moves its tail into a segment of its own. With zero, it has no tail.
     pub tail_age: Duration,
+    /// The interval between checks of the objects that backups share.
+    pub scrub_interval: Duration,
 }
 
 impl ArchiveOptions {
@@ -90,6 +87,7 @@ impl ArchiveOptions {
             check_every: CHECK_INTERVAL,
             upload_interval: UPLOAD_INTERVAL,
             tail_age: TAIL_AGE,
+            scrub_interval: SCRUB_INTERVAL,
         }
     }
 }
@@ -112,6 +110,7 @@ pub struct Archive {
     last_windows: LastWindows,
     pub(crate) uploads: UploadQueue,
     pub(crate) pace: Pace,
+    pub(crate) load_turns: LoadTurns,
     pub copy_attempts: CopyAttempts,
 }
 
@@ -147,6 +146,7 @@ impl Archive {
             settings.as_ref().map_or(UPLOAD_INTERVAL, |settings| settings.upload_interval);
         Archive {
             copy_attempts: CopyAttempts::default(),
+            load_turns: LoadTurns::new(memory_bytes),
             workspace: Workspace::new(memory_bytes, SpillDir::of(&node.options)),
             node,
             settings,
@@ -264,14 +264,53 @@ impl Archive {
 
     /// The objects that a table is restored from.
     pub fn objects_of_source(&self, source: &RestoreSource) -> Option<Arc<Objects>> {
+        Some(Arc::new(self.unheld_objects_of_source(source)?.held_to(self.rate_limit.clone())))
+    }
+
+    pub(crate) fn unheld_objects_of_source(&self, source: &RestoreSource) -> Option<Objects> {
         let subject = match (&source.owner, source.backup) {
             (_, None) => Subject::Table(source.table),
             (None, Some(id)) => backup_subject(self.control.region_state().all_backups().get(&id)?),
             (Some(_), Some(id)) => Subject::Backup(id),
         };
         let owner = source.owner.clone().or_else(|| self.own_archive())?;
-        let objects = self.unheld_objects_in(owner, subject)?;
-        Some(Arc::new(objects.held_to(self.rate_limit.clone())))
+        self.unheld_objects_in(owner, subject)
+    }
+
+    /// If an error names a chunk or a segment of this region's archive, keeps new backups from sharing it.
+    pub(crate) async fn report_damage(&self, error: &ArchiveError) {
+        let (ArchiveError::Damaged { object, .. }
+        | ArchiveError::Misplaced { object }
+        | ArchiveError::UnknownKey { object, .. }) = error
+        else {
+            return;
+        };
+        let Some((Prefix { cluster, region, subject }, name)) = Prefix::split(object) else {
+            return;
+        };
+        if let (Subject::Table(table), Some(partition)) = (subject, name.partition())
+            && self.own_archive() == Some(ArchiveOwner { cluster, region, vault: None })
+            && self.feature_level().allows(Feature::Manifests)
+        {
+            let finding = ScrubFinding::Suspected { base_min: base_min_after(&name) };
+            // If this is lost, the next reader or the next scrub finds the damage again.
+            let _ = self.record_finding(table, partition, finding).await;
+        }
+    }
+
+    pub(crate) async fn record_finding(
+        &self,
+        table: TableId,
+        partition: PartitionId,
+        finding: ScrubFinding,
+    ) -> Result<(), ProposalError> {
+        let command = BackupCommand::Scrubbed { table, partition, finding };
+        self.propose_to_region(&Command::Backup(command)).await
+    }
+
+    /// Whether this node's clock has been found to agree with the others, and may decide what is due.
+    pub(crate) fn trusts_clock(&self) -> bool {
+        self.clock.is_sure() && !self.clock.is_wrong()
     }
 
     /// What a table of `state` is, as the archive keeps it.

@@ -1,12 +1,12 @@
 //! Copies of tables outside the cluster: the point-in-time archive, backups, exports and imports.
 //!
 //! For a table with recovery enabled, each partition's leader uploads its changes to an object
-//! store ([`archiving::archiver`]). For a table that is being restored, each partition's leader loads its data
-//! from there ([`restore::restorer`]). The leader of the region group runs exports and imports ([`jobs`]).
+//! store ([`archiving::archiver`]). For a table that is being restored, each replica loads its data
+//! from there ([`restore::loader`]). The leader of the region group runs exports and imports ([`jobs`]).
 //!
 //! # Invariants
 //!
-//! - Only a leader archives or restores. Objects that a former leader still uploads have the same
+//! - Only a leader archives. Objects that a former leader still uploads have the same
 //!   content.
 //! - A slow or unavailable object store does not slow down writes, because changes wait in the
 //!   change log.

@@ -4,6 +4,7 @@ use crate::archive::Archive;
 use crate::archiving::archiver::Archiver;
 use crate::archiving::log::LogWriter;
 use crate::backups::backup_writer::BackupWriter;
+use crate::restore::partition::{Interrupted, PartitionRestore};
 use crate::restore::restorer::Restorer;
 use async_trait::async_trait;
 use meridian_archive::Subject;
@@ -15,7 +16,7 @@ use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replica::tasks::task::Task;
 use meridian_replica::tasks::task_board::Report;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Before an order that failed is given again.
@@ -135,17 +136,18 @@ impl ArchiveSupervisor {
         }
         self.restoring = None;
         let source = restore.source.clone();
-        let Some(objects) = self.node.objects_of_source(&source) else {
+        let objects = self.node.objects_of_source(&source).filter(|_| !restore.is_bulk);
+        if objects.is_none() && !restore.is_bulk {
             let report = self
                 .unconfigured
                 .get_or_insert_with(|| self.hosted.tasks.begin("restore", "source"));
-            report
-                .fails("this node's configuration lacks the archive or the vault to restore from");
+            report.fails(Interrupted::Unconfigured.to_string());
             return false;
-        };
+        }
         self.unconfigured = None;
         let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
-        let task = Restorer { node, hosted, objects, source, restored: Mutex::default() }.start();
+        let restore = PartitionRestore::new(node, hosted.spec.clone(), source);
+        let task = Restorer { restore, hosted, objects }.start();
         self.restoring = Some((term, task));
         true
     }

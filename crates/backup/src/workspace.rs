@@ -23,6 +23,8 @@ const READER_BYTES_MIN: u64 = 64 * 1024 * 1024;
 const READERS_MAX: u64 = 16;
 /// Memory for one compaction: a segment being read and one being written, each in several encodings.
 const COMPACTION_BYTES: u64 = 24 * 1024 * 1024;
+/// Partitions whose sizes are read from the archive at a time.
+const SIZINGS_MAX: usize = 8;
 /// The unit of a permit.
 const PERMIT_BYTES: u64 = 1024;
 
@@ -90,5 +92,19 @@ impl Workspace {
 
     async fn reserve(&self, bytes: u64) -> Reservation<'_> {
         self.memory.acquire_many(permits(bytes)).await.expect("the semaphore is never closed")
+    }
+}
+
+/// Lets the replicas of restored partitions load in order, so that the nodes complete the same partitions together.
+pub(crate) struct LoadTurns {
+    pub sizing: Semaphore,
+    /// One for each reader that fits into the memory.
+    pub loading: Semaphore,
+}
+
+impl LoadTurns {
+    pub fn new(memory_bytes: u64) -> Self {
+        let readers = (memory_bytes / READER_BYTES_MIN).clamp(1, READERS_MAX);
+        LoadTurns { sizing: Semaphore::new(SIZINGS_MAX), loading: Semaphore::new(readers as usize) }
     }
 }

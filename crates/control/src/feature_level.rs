@@ -157,6 +157,10 @@ pub enum Feature {
     ReplacementRefusals,
     /// The marker of a replica that may lack its initial load. An older node would not remove it with the replica.
     LoadMarkers,
+    /// Backups that share the objects of the archive: their commands, their records and their objects.
+    Manifests,
+    /// Restores in which each replica loads its items itself, and new tables with more than 1,024 partitions.
+    BulkLoads,
 }
 
 impl Feature {
@@ -211,6 +215,8 @@ impl Feature {
             Feature::RemovedSources => FeatureLevel(4),
             Feature::DiscardTotals => FeatureLevel(4),
             Feature::LoadMarkers => FeatureLevel(4),
+            Feature::Manifests => FeatureLevel(4),
+            Feature::BulkLoads => FeatureLevel(4),
             Feature::Succession => FeatureLevel(4),
             Feature::BackupCurrency => FeatureLevel(4),
             Feature::VectorCapacity => FeatureLevel(4),
@@ -269,6 +275,8 @@ impl Feature {
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
             Feature::RemovedSources => "dropping the index positions of removed partitions",
             Feature::LoadMarkers => "recording that a replica may lack its initial load",
+            Feature::Manifests => "a backup that shares the objects of the archive",
+            Feature::BulkLoads => "loading a restored table in bulk",
             Feature::DiscardTotals => "counting the discards of removed partitions",
             Feature::Succession => "carrying settings and consumers over to a new table",
             Feature::BackupCurrency => "recording which writes a backup holds",

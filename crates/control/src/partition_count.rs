@@ -4,9 +4,13 @@
 
 use crate::table::{TableDefinition, Throughput};
 use meridian_model::KeyRange;
+use std::ops::RangeInclusive;
 
-/// Most partitions that a table or index is created with, so that the command fits into one log entry.
+/// Most partitions that a table or index is created with for its throughput.
 pub const INITIAL_PARTITIONS_MAX: u32 = 1024;
+/// Most partitions that a table is created with for its data, so that the command fits into one log entry. Requires
+/// `Feature::BulkLoads`.
+pub const FILLED_PARTITIONS_MAX: u32 = 65_536;
 /// The capacity of one partition in DynamoDB, in units per second.
 const PARTITION_CAPACITY: Throughput = Throughput { read_units: 3_000, write_units: 1_000 };
 /// Throughput alone gives a table at most this many partitions for each node: more would not add capacity.
@@ -40,22 +44,22 @@ pub fn for_index(
     bounded(table_partitions as u64).max(for_throughput(table, Some(index), nodes))
 }
 
-/// At least `minimum` ranges of about `partition_bytes` each, for data of which `sources` gives the ranges, in order,
+/// A `count` of ranges of about `partition_bytes` each, for data of which `sources` gives the ranges, in order,
 /// and their sizes. Boundaries follow those of the sources, which reflect any skew and are then read only once.
 pub fn ranges_for_data(
     sources: &[(KeyRange, u64)],
     mut partition_bytes: u64,
-    minimum: u32,
+    count: RangeInclusive<u32>,
 ) -> Vec<KeyRange> {
+    let (minimum, maximum) = count.into_inner();
     let total_bytes = sources.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
-    partition_bytes =
-        partition_bytes.max(total_bytes.div_ceil(INITIAL_PARTITIONS_MAX.into())).max(1);
+    partition_bytes = partition_bytes.max(total_bytes.div_ceil(maximum.into())).max(1);
     while total_bytes / partition_bytes >= u64::from(minimum) {
         let ranges = divide(sources, partition_bytes);
         if ranges.len() < minimum as usize {
             break;
         }
-        if ranges.len() <= INITIAL_PARTITIONS_MAX as usize {
+        if ranges.len() <= maximum as usize {
             return ranges;
         }
         partition_bytes = partition_bytes.saturating_add(partition_bytes.div_ceil(8));
@@ -72,7 +76,7 @@ fn divide(sources: &[(KeyRange, u64)], partition_bytes: u64) -> Vec<KeyRange> {
             Some(last) => last.end.clone_from(&range.end),
             None => {
                 let pieces = bytes.saturating_add(partition_bytes / 2) / partition_bytes;
-                ranges.extend(range.split_evenly(bounded(pieces)));
+                ranges.extend(range.split_evenly(u32::try_from(pieces).unwrap_or(u32::MAX).max(1)));
                 last_bytes = *bytes;
             }
         }
@@ -126,19 +130,21 @@ mod tests {
     #[test]
     fn large_sources_are_divided_and_small_ones_joined() {
         let even = |parts| KeyRange::full().split_evenly(parts);
-        assert_eq!(ranges_for_data(&sources(&[10; 8]), 100, 4), even(4));
-        assert_eq!(ranges_for_data(&sources(&[120; 8]), 100, 4), even(8));
-        assert_eq!(ranges_for_data(&sources(&[50; 16]), 100, 4), even(8));
-        assert_eq!(ranges_for_data(&sources(&[400; 4]), 100, 4), even(16));
-        assert_eq!(ranges_for_data(&sources(&[1 << 40; 4]), 100, 4), even(1024));
-        assert_eq!(ranges_for_data(&sources(&[500, 0, 0, 0]), 100, 4).len(), 6);
+        assert_eq!(ranges_for_data(&sources(&[10; 8]), 100, 4..=1024), even(4));
+        assert_eq!(ranges_for_data(&sources(&[120; 8]), 100, 4..=1024), even(8));
+        assert_eq!(ranges_for_data(&sources(&[50; 16]), 100, 4..=1024), even(8));
+        assert_eq!(ranges_for_data(&sources(&[400; 4]), 100, 4..=1024), even(16));
+        assert_eq!(ranges_for_data(&sources(&[1 << 40; 4]), 100, 4..=1024), even(1024));
+        let unbounded = 4..=FILLED_PARTITIONS_MAX;
+        assert_eq!(ranges_for_data(&sources(&[204_800; 4]), 100, unbounded), even(8_192));
+        assert_eq!(ranges_for_data(&sources(&[500, 0, 0, 0]), 100, 4..=1024).len(), 6);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn the_ranges_tile_the_keys(sizes in prop::collection::vec(0u64..900, 1..3_000), minimum in 1u32..300) {
-            let ranges = ranges_for_data(&sources(&sizes), 100, minimum);
+            let ranges = ranges_for_data(&sources(&sizes), 100, minimum..=1024);
             prop_assert!((minimum as usize..=1024).contains(&ranges.len()));
             let starts = ranges.iter().map(|range| Some(range.start.clone())).chain([None]);
             let ends = ranges.iter().map(|range| range.end.clone());

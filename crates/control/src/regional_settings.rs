@@ -109,6 +109,7 @@ impl RegionalSettings {
             trigger_starts: _,
             failed_sources: _,
             discards: _,
+            archive_damage: _,
         } = table;
         let TableDefinition {
             deletion_protection,

@@ -78,8 +78,13 @@ fn show(node: &NodeContext, state: &RegionState) {
     // A replica names its last leader until there is another.
     let is_led = |one: &HostedPartition| one.group.leader().is_some_and(|id| node.answers(id));
     let cannot_wake = sleeping.iter().filter(|one| !node.majority_answers(&one.status.voters));
-    let without_leader =
-        (hosted.iter().filter(|one| !is_led(one)).count() + cannot_wake.count()) as f64;
+    let is_loading = |one: &HostedPartition| {
+        let known =
+            state.table_by_id(one.spec.table).zip(state.partitions().get(&one.spec.partition));
+        known.is_some_and(|(table, record)| table.is_loading(record))
+    };
+    let without_leader = (hosted.iter().filter(|one| !is_led(one) && !is_loading(one)).count()
+        + cannot_wake.count()) as f64;
     metrics::gauge!("meridian_partitions_without_leader").set(without_leader);
     metrics::gauge!("meridian_replicas_behind").set(node.replica_health.late() as f64);
     let open = hosted.iter().filter_map(|one| node.hosting.contents(one.spec.partition));
@@ -120,7 +125,15 @@ async fn check_health(node: &NodeContext) {
     });
     // Trouble between regions must not take a node out of service.
     let is_regional = |it: &Observation| !state.is_strong(PartitionId(it.group));
-    let said: Vec<Observation> = said.flatten().filter(is_regional).collect();
+    // Neither must a replica that is still loading its items, which serves nothing.
+    let is_loading = |it: &Observation| {
+        let id = PartitionId(it.group);
+        let record = state.partitions().get(&id).filter(|_| !node.hosting.holds(id));
+        record.is_some_and(|record| {
+            state.table_by_id(record.table).is_some_and(|table| table.has_loading_voters(record))
+        })
+    };
+    let said = Vec::from_iter(said.flatten().filter(|it| is_regional(it) && !is_loading(it)));
     node.replica_health.note(|group| node.hosting.applied(group), node.id().0, &said, rt::now());
     show(node, &state);
     let global = node.control.global_state();

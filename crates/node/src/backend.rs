@@ -16,7 +16,7 @@ use meridian_api::transactions::transact::{
 };
 use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
@@ -331,6 +331,7 @@ impl Backend for Node {
             bytes,
             at_ms,
             received_ms,
+            may_share: self.feature_level().allows(Feature::Manifests),
         });
         let Done::Backup(id) = self.change_visibly(&command).await? else {
             return Err(ChangeError::Backend(BackendError::Internal));

@@ -60,7 +60,7 @@ pub use logs::changes::{
 };
 pub use logs::idempotency_tokens::{TokenPage, read_token_log};
 pub use record::{ChangeRecord, ConflictRecord, StrandedOutcome, StrandedRecord};
-pub use replica::{ApplyOutcome, Entry, PartitionReplica, Payload};
+pub use replica::{ApplyOutcome, BulkLoad, Entry, PartitionReplica, Payload};
 pub use request::{
     Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,
     Write, WriteOutcome,

@@ -10,11 +10,13 @@
 
 use crate::codec::{get_stored_membership, put_stored_membership};
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
-use crate::types::{Answer, Config, LogId, Payload, SnapshotMeta, StoredMembership, log_id};
+use crate::types::{
+    Answer, Config, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id,
+};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use meridian_base::codec::Reader;
-use meridian_base::{GroupId, LogIndex};
+use meridian_base::{GroupId, LogIndex, NodeId};
 use meridian_runtime as rt;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -56,6 +58,15 @@ pub struct Applied {
 }
 
 impl Applied {
+    /// The position of a state that every voter of a new group builds for itself. The log begins after it, so a member
+    /// without that state needs a snapshot.
+    pub fn initial(voters: &[NodeId]) -> Applied {
+        let voters = vec![voters.iter().map(|id| id.0).collect()];
+        let members = Membership::new_with_defaults(voters, []);
+        let members = encode_members(&StoredMembership::new(Some(log_id(1, 1)), members));
+        Applied { at: Some((1, LogIndex(1))), members }
+    }
+
     /// Notes that an entry was applied.
     pub fn advance(&mut self, entry: &Committed) {
         self.at = Some((entry.term, entry.index));

@@ -24,6 +24,8 @@ pub enum Planted {
     OnlyInitialPeers,
     /// A sealed parent lets its children publish watermarks without archiving its last changes.
     UnarchivedParent,
+    /// Expiry deletes objects of the archive that a backup still needs.
+    PrematureDeletion,
     /// A restore reads the child of a split without the history of its parent.
     ForgottenParent,
     /// A child updates an index without waiting for its parent.

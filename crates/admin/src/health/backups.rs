@@ -19,6 +19,19 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
             ),
         );
     }
+    for TableProtection { region, table, damaged_backups, .. } in &status.backups {
+        if !damaged_backups.is_empty() {
+            let numbers = Vec::from_iter(damaged_backups.iter().map(u64::to_string)).join(", ");
+            report.concern(
+                Runbook::Archive,
+                format!("backups of table {table} in {region} need a damaged object: {numbers}"),
+                NextStep::admin(
+                    "put the object back from a copy, or delete these backups; to find it, run",
+                    "backup list",
+                ),
+            );
+        }
+    }
     let mut found: BTreeMap<(&str, String), Affected<'_>> = BTreeMap::new();
     for TableProtection { region, table, overdue, restore_test_error, copy_error, .. } in
         &status.backups
@@ -60,7 +73,11 @@ mod tests {
         let late = |name| TableProtection { overdue: vec![Overdue::Backup], ..table(name) };
         let failed = TableProtection { restore_test_error: Some("damaged".into()), ..late("b") };
         let status = ClusterStatus {
-            backups: vec![late("a"), failed, table("c")],
+            backups: vec![
+                late("a"),
+                failed,
+                TableProtection { damaged_backups: vec![3, 4], ..table("c") },
+            ],
             archive_failures: vec![ArchiveFailure {
                 region: "eu".into(),
                 node: 2,
@@ -75,6 +92,7 @@ mod tests {
             Vec::from_iter(report.concerns.iter().map(|one| one.what.as_str())),
             [
                 "node 2 of eu cannot archive or back up: denied",
+                "backups of table c in eu need a damaged object: 3, 4",
                 "the backup is overdue for tables a, b in eu",
                 "the last restore test failed for table b in eu: damaged",
             ]

@@ -34,11 +34,12 @@ pub fn shares_a_zone(partition: &PartitionStatus, status: &ClusterStatus) -> boo
     !voters(partition, status).all(|node| zones.insert(&node.zone))
 }
 
-/// A leader without a majority still reports itself. A partition that sleeps elects a leader when it is asked for.
+/// A leader without a majority still reports itself. A partition that sleeps elects a leader when it is asked for,
+/// and one that is loading when it has its items.
 pub fn lacks_leader(partition: &PartitionStatus) -> bool {
     match partition.has_majority {
         Some(false) => true,
-        Some(true) if partition.asleep => false,
+        Some(true) if partition.asleep || partition.loading => false,
         Some(true) | None => partition.info.leader.is_none(),
     }
 }

@@ -176,6 +176,12 @@ pub struct Backup {
     pub failing_vaults: Vec<String>,
     /// Why the last attempt to copy it failed.
     pub copy_error: Option<String>,
+    /// It shares the objects of its table's archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+    /// What is wrong with a shared object that it needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +224,9 @@ pub struct TableProtection {
     pub restore_test_error: Option<String>,
     /// Why its newest backup is not copied.
     pub copy_error: Option<String>,
+    /// The numbers of its backups that need a damaged or missing object.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_backups: Vec<u64>,
 }
 
 /// Why a node cannot write the archive or carry out backups.

@@ -120,6 +120,9 @@ pub struct PartitionStatus {
     pub applied: Option<u64>,
     #[serde(default)]
     pub asleep: bool,
+    /// Its replicas are loading the items of a restore, and elect a leader afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loading: bool,
     /// Whether the responding node hears a majority of the voters. Absent before 0.2.0.
     pub has_majority: Option<bool>,
 }

@@ -34,6 +34,10 @@ pub(crate) enum Kind {
     Split,
     /// The contents of a bundle.
     BundleIndex,
+    /// The table and the pins of a backup that shares the archive's objects.
+    Manifest,
+    /// The objects of one partition that such a backup needs.
+    Pin,
 }
 
 impl Kind {
@@ -48,6 +52,8 @@ impl Kind {
             Kind::SpillBlock => 7,
             Kind::Split => 8,
             Kind::BundleIndex => 9,
+            Kind::Manifest => 10,
+            Kind::Pin => 11,
         }
     }
 

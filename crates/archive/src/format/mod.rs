@@ -3,6 +3,7 @@
 pub(crate) mod base_backup;
 pub(crate) mod body;
 pub(crate) mod bundle;
+pub(crate) mod manifest;
 pub(crate) mod meta;
 pub(crate) mod names;
 #[cfg(test)]

@@ -57,6 +57,14 @@ pub enum ObjectName {
     },
     /// The newest changes and the watermarks of a node's partitions; of [`Subject::REGION`].
     Bundle { node: NodeId, sequence: u64 },
+    /// What makes a backup share the objects of its table; of a [`Subject::Backup`].
+    Manifest,
+    /// A backup needs the base backup at `base`, and the changes after it up to `last`.
+    Pin { partition: PartitionId, backup: BackupId, base: Position, last: Position },
+    /// An empty marker: the region's leader of a term is choosing a backup's objects, so none may be deleted.
+    Pending { backup: BackupId, term: u64 },
+    /// An empty marker: a history is being deleted since this time, so no backup may choose its objects.
+    Deleting { at_ms: u64 },
 }
 
 impl ObjectName {
@@ -85,6 +93,22 @@ impl ObjectName {
             }
             ["bundles", node, sequence] => {
                 ObjectName::Bundle { node: NodeId(number(node)?), sequence: number(sequence)? }
+            }
+            ["manifest"] => ObjectName::Manifest,
+            ["pending", ids] => {
+                let (backup, term) = ids.split_once('-')?;
+                ObjectName::Pending { backup: BackupId(number(backup)?), term: number(term)? }
+            }
+            ["deleting", at_ms] => ObjectName::Deleting { at_ms: number(at_ms)? },
+            [folder, "pins", ids] => {
+                let (backup, positions) = ids.split_once('-')?;
+                let (base, last) = positions.split_once('-')?;
+                ObjectName::Pin {
+                    partition: partition_of(folder)?,
+                    backup: BackupId(number(backup)?),
+                    base: position(base)?,
+                    last: position(last)?,
+                }
             }
             [folder, "watermark"] => ObjectName::Watermark { partition: partition_of(folder)? },
             [folder, "log", range] => {
@@ -131,8 +155,12 @@ impl ObjectName {
             | ObjectName::Meta { .. }
             | ObjectName::Split { .. }
             | ObjectName::Sleeping { .. }
-            | ObjectName::Bundle { .. } => None,
+            | ObjectName::Bundle { .. }
+            | ObjectName::Manifest
+            | ObjectName::Pending { .. }
+            | ObjectName::Deleting { .. } => None,
             ObjectName::Log { partition, .. }
+            | ObjectName::Pin { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
             | ObjectName::BaseBackupEnd { partition, .. }
             | ObjectName::BaseAfterGap { partition, .. }
@@ -162,6 +190,12 @@ impl fmt::Display for ObjectName {
                 write!(f, "p{partition}/base/{:020}/anew", position.0)
             }
             ObjectName::Watermark { partition } => write!(f, "p{partition}/watermark"),
+            ObjectName::Manifest => f.write_str("manifest"),
+            ObjectName::Pin { partition, backup, base, last } => {
+                write!(f, "p{partition}/pins/{backup}-{}-{}", base.0, last.0)
+            }
+            ObjectName::Pending { backup, term } => write!(f, "pending/{backup}-{term}"),
+            ObjectName::Deleting { at_ms } => write!(f, "deleting/{at_ms:020}"),
             ObjectName::Sleeping { node, is_spare: true } => write!(f, "sleeping/spare/{}", node.0),
             ObjectName::Sleeping { node, is_spare: false } => write!(f, "sleeping/{}", node.0),
             ObjectName::Bundle { node, sequence } => write!(f, "bundles/{}/{sequence:020}", node.0),
@@ -169,7 +203,8 @@ impl fmt::Display for ObjectName {
     }
 }
 
-fn partition_of(folder: &str) -> Option<PartitionId> {
+/// The partition whose objects a folder holds.
+pub fn partition_of(folder: &str) -> Option<PartitionId> {
     number(folder.strip_prefix('p')?).map(PartitionId)
 }
 
@@ -224,6 +259,13 @@ impl Prefix {
         let prefix = Prefix { cluster: cluster.to_owned(), region: region.to_owned(), subject };
         let named = !cluster.is_empty() && !region.is_empty();
         (named && prefix.to_string() == text).then_some(prefix)
+    }
+
+    /// Reads the whole name of an object of any subject.
+    pub fn split(whole: &str) -> Option<(Prefix, ObjectName)> {
+        let (at, _) = whole.match_indices('/').nth(3)?;
+        let prefix = Prefix::parse(whole.get(..at)?)?;
+        prefix.parse_object(whole).map(|name| (prefix, name))
     }
 
     /// The whole name of an object of this subject.

@@ -2,8 +2,8 @@
 
 use crate::{
     ArchivedChange, ArchivedItem, ArchivedPartition, BaseBackupChunk, BaseBackupEnd, BundleIndex,
-    BundledSegment, DataKey, LogSegment, MasterKey, ObjectName, SleepingWatermarks, Split,
-    TableMeta, Watermark, open, seal,
+    BundledSegment, DataKey, LogSegment, Manifest, MasterKey, ObjectName, Pin, SleepingWatermarks,
+    Split, TableMeta, Watermark, open, seal,
 };
 use bytes::Bytes;
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
@@ -157,5 +157,27 @@ fn the_index_of_a_bundle_is_still_read_and_written() {
     assert_eq!(index.encode(), sample);
     for length in 0..sample.len() {
         assert!(BundleIndex::decode("s", &sample[..length]).is_err(), "{length}");
+    }
+}
+
+#[test]
+fn a_manifest_and_a_pin_are_still_read_and_written() {
+    let (first, last) = (Position(300), Position(302));
+    let pin = Pin {
+        start: end().position,
+        base: Some(end()),
+        segments: vec![(ObjectName::Log { partition: PARTITION, first, last }, 99)],
+        watermark: watermark(),
+    };
+    let sample = include_bytes!("../../samples/pin.v1.bin");
+    assert_eq!(Pin::decode("s", sample), Ok(pin.clone()));
+    assert_eq!(pin.encode(), sample);
+    let pins = vec![(PARTITION, pin.start, last)];
+    let manifest = Manifest { table: TableId(9), meta: meta(), splits: Vec::new(), pins };
+    let sample = include_bytes!("../../samples/manifest.v1.bin");
+    assert_eq!(Manifest::decode("s", sample), Ok(manifest.clone()));
+    assert_eq!(manifest.encode(), sample);
+    for length in 0..sample.len() {
+        assert!(Manifest::decode("s", &sample[..length]).is_err(), "{length}");
     }
 }

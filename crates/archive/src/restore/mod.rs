@@ -3,6 +3,7 @@
 pub(crate) mod fold;
 pub(crate) mod key_history;
 pub(crate) mod part;
+pub(crate) mod pins;
 pub(crate) mod plan;
 pub(crate) mod read_order;
 pub(crate) mod run_merge;

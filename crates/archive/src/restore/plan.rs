@@ -182,7 +182,11 @@ pub fn expired(
         | ObjectName::Split { .. }
         | ObjectName::Watermark { .. }
         | ObjectName::Sleeping { .. }
-        | ObjectName::Bundle { .. } => false,
+        | ObjectName::Bundle { .. }
+        | ObjectName::Manifest
+        | ObjectName::Pin { .. }
+        | ObjectName::Pending { .. }
+        | ObjectName::Deleting { .. } => false,
     };
     names
         .iter()
@@ -192,7 +196,7 @@ pub fn expired(
         .collect()
 }
 
-fn chunks(base: BaseBackupEnd) -> impl Iterator<Item = ObjectName> {
+pub(crate) fn chunks(base: BaseBackupEnd) -> impl Iterator<Item = ObjectName> {
     let BaseBackupEnd { partition, position, chunks, .. } = base;
     (0..chunks).map(move |chunk| ObjectName::BaseBackupChunk { partition, position, chunk })
 }

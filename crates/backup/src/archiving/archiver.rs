@@ -10,6 +10,8 @@
 //!
 //! Tested by `cluster_tests/backup/archive.rs` and `cluster_tests/backup/store_faults.rs`.
 
+mod backups;
+mod bases;
 mod splits;
 mod tail;
 
@@ -17,18 +19,13 @@ use crate::archive::Archive;
 use crate::archiving::base_backup::BaseBackupView;
 use crate::archiving::description::Description;
 use crate::archiving::log::{Interrupted, LogWriter};
-use crate::archiving::maintenance::{Kept, Maintenance};
-use crate::archiving::readback::{
-    begin_history, begins_history, close_gaps, give_up_base, read_base, repair_log,
-};
+use crate::archiving::maintenance::{Kept, Maintenance, keep_from_ms, offered_ms};
+use crate::archiving::readback::{begin_history, close_gaps, repair_log};
 use crate::objects::{ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
 use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
 use meridian_base::{Position, closable_ms};
-use meridian_control::region::{
-    BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, RegionState,
-    TableRecord,
-};
+use meridian_control::region::{HistoryRead, Recovery, RegionState, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::{ClosedCommitTime, Consumer};
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -50,18 +47,10 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Bytes of segments below which no new base is taken, however small the last one is.
-const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// How much longer than it can be asked for the history is kept, ms: somebody may just have asked, or may
-/// be reading it in another region.
-const KEPT_LONGER_MS: u64 = 3600 * 1000;
-/// How many bases there are at least in the time that is kept, if there are changes.
-const BASES_IN_TIME: u32 = 7;
 /// How many of the newest segments a new leader reads again.
 const READ_AGAIN_MAX: usize = 60;
 /// A base that was closed longer than this before recovery was turned on is of an earlier time.
 const BASED_WITHIN_MS: u64 = 5_000;
-const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// Archives one partition.
 pub struct Archiver {
@@ -97,8 +86,8 @@ struct Progress {
     unchecked: Vec<ObjectName>,
     /// What was archived when there was a check last.
     checkpoint: ClosedCommitTime,
-    /// Everything committed at or before this time was read back, ms since the Unix epoch.
-    checked_ms: u64,
+    /// The last checkpoint that was read back.
+    checked: ClosedCommitTime,
     /// When the next check is due.
     check_at: rt::Instant,
     /// When the last base is to be read back; none when it was.
@@ -106,6 +95,8 @@ struct Progress {
     base_read: Option<rt::JoinHandle<Result<Option<ArchiveError>, ObjectError>>>,
     /// The last base, where it is not as it was put and another one is to be taken.
     damaged_base: Option<BaseBackupEnd>,
+    /// The `base_min` of the damage for which a base was last requested.
+    repairs: Option<u64>,
 }
 
 impl Archiver {
@@ -185,9 +176,11 @@ impl Archiver {
                 let same = marked.filter(|(marked, _)| *marked == position);
                 same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms)
             };
+            // A backup names no bundle.
+            let is_awaited = self.awaiting_manifests().iter().any(|(_, ms)| stored.commit_ms < *ms);
             let offered = match &mut tail {
-                Some(tail) => self.offer(tail, closed.position, time_at).await?,
-                None => None,
+                Some(tail) if !is_awaited => self.offer(tail, closed.position, time_at).await?,
+                Some(_) | None => None,
             };
             marked = offered.as_ref().map(extent);
             if offered.is_none() {
@@ -215,6 +208,8 @@ impl Archiver {
                 progress.check_at = rt::now() + self.node.check_every();
             }
             self.end_history(&mut progress, stored).await?;
+            self.report_to_manifests(&mut progress, stored).await;
+            self.repair(&mut progress, next_base.is_some()).await;
             self.renew_base(&mut progress, next_base).await?;
             // A watermark alone would hide a read-back or a base that keeps failing.
             if is_checked && next_base.is_none() {
@@ -275,11 +270,12 @@ impl Archiver {
             base,
             log_bytes: since.iter().map(|(_, bytes)| bytes).sum(),
             checkpoint: ClosedCommitTime { commit_ms: 0, position: archived },
-            checked_ms: 0,
+            checked: ClosedCommitTime { commit_ms: 0, position: cursor },
             check_at: now + self.node.check_every(),
             check_base_at: (!is_checked).then(|| now + self.node.check_every()),
             base_read: None,
             damaged_base: None,
+            repairs: None,
         })
     }
 
@@ -389,25 +385,8 @@ impl Archiver {
             progress.saved = upto;
             progress.unchecked.retain(|name| ends_after(name, upto));
         }
-        progress.checked_ms = progress.checkpoint.commit_ms;
+        progress.checked = progress.checkpoint;
         Ok(true)
-    }
-
-    /// Reads the last base back, beside everything else. True when it is as it was put; when it is not,
-    /// another one is taken.
-    async fn has_base(&self, progress: &mut Progress) -> Result<bool, Interrupted> {
-        let (objects, base) = (Arc::clone(&self.objects), progress.base);
-        let read = async move { read_base(&objects, base).await };
-        let under_way = progress.base_read.get_or_insert_with(|| rt::spawn_background(read));
-        if !under_way.is_finished() {
-            return Ok(false);
-        }
-        let read = under_way.await;
-        progress.base_read = None;
-        let Some(wrong) = read.map_err(|_| Refused::Retry)?? else { return Ok(true) };
-        note_damaged(&wrong);
-        progress.damaged_base = Some(progress.base);
-        Ok(false)
     }
 
     /// Stores the changes up to a position, or further.
@@ -425,67 +404,6 @@ impl Archiver {
         Ok(())
     }
 
-    /// If the table is being deleted, reports that its final backup contains all of this partition.
-    /// This waits until everything has been read back, because nothing can be uploaded again
-    /// afterwards.
-    async fn end_history(
-        &self,
-        progress: &mut Progress,
-        closed: ClosedCommitTime,
-    ) -> Result<(), Interrupted> {
-        let partition = self.hosted.spec.partition;
-        let state = self.node.control.region_state();
-        let of_system = |backup: &&BackupRecord| backup.kind == BackupKind::System;
-        for backup in state.backups_under_way(self.hosted.spec.table).filter(of_system) {
-            let BackupRecord { id, at_ms, .. } = backup;
-            let based_ms = progress.base.commit_ms;
-            if based_ms > *at_ms {
-                // The history begins only there, as where recovery was turned on just before.
-                let command =
-                    Command::Backup(BackupCommand::Based { backup: *id, partition, based_ms });
-                self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
-            } else if progress.checked_ms >= *at_ms {
-                // The last watermark is read back, too: none is put afterwards.
-                let watermark = self.stored_watermark(partition).await?;
-                if watermark.is_none_or(|watermark| watermark.commit_ms < *at_ms) {
-                    continue;
-                }
-                if self.hosted.replica.marks().birth.is_some() {
-                    // The first partition may have finished before this one was born.
-                    self.describe(&mut Description::default(), true).await?;
-                }
-                let (backup, covered_ms) = (*id, progress.checked_ms);
-                let command =
-                    Command::Backup(BackupCommand::Covered { backup, partition, covered_ms });
-                self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
-            } else if progress.checkpoint.commit_ms < *at_ms && closed.commit_ms >= *at_ms {
-                // Nothing more is written: the last check comes at once, as somebody may wait for the name.
-                progress.checkpoint = closed;
-                progress.check_at = rt::now();
-                progress.check_base_at = progress.check_base_at.map(|_| rt::now());
-            }
-        }
-        Ok(())
-    }
-
-    /// True when the table is being deleted and all of this partition was read back. The replica stays until the
-    /// other partitions have got as far.
-    fn is_over(&self) -> bool {
-        let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-        let state = self.node.control.region_state();
-        // A replica that was deleted here and came back has the same id, and that backup stays.
-        let created_ms = state.table_by_id(table).map(|table| table.created_ms);
-        state.all_backups().values().any(|backup| {
-            backup.kind == BackupKind::System
-                && backup.table == table
-                && created_ms.is_none_or(|created_ms| created_ms == backup.table_created_ms)
-                && backup
-                    .parts
-                    .get(&partition)
-                    .map_or(backup.is_available(), |part| part.covered_ms >= backup.at_ms)
-        })
-    }
-
     /// Shows how far behind the archive was just before a watermark: since the one before.
     fn measure(&self, before_ms: u64) {
         let lag_ms = self.node.options.clock.now_ms().saturating_sub(before_ms);
@@ -499,54 +417,6 @@ impl Archiver {
             rt::sleep(MEASURE_INTERVAL).await;
             self.measure(before_ms);
         }
-    }
-
-    /// Takes a new base, beside everything else, when the log since the last one outweighs it, or
-    /// has gone on for so long that old objects would outlive their time.
-    async fn renew_base(
-        &self,
-        progress: &mut Progress,
-        next_base: &mut Option<NextBaseBackup>,
-    ) -> Result<(), Interrupted> {
-        if let Some(under_way) = next_base.take_if(|task| task.is_finished()) {
-            let base = under_way.await.map_err(|_| Refused::Retry)??;
-            // The base is obsolete if the archive has restarted in the meantime.
-            if base.position >= progress.base.position {
-                progress.base = base;
-                progress.log_bytes = 0;
-                progress.base_read = None;
-                // The deletion of a table does not wait for the usual delay.
-                let is_deleted = self.is_deleted(&self.node.control.region_state());
-                let delay = if is_deleted { Duration::ZERO } else { self.node.check_every() };
-                progress.check_base_at = Some(rt::now() + delay);
-            }
-        }
-        let outweighs = progress.log_bytes > progress.base.bytes.max(LOG_BYTES_MIN);
-        let age_ms = self.node.options.clock.now_ms().saturating_sub(progress.base.closed_ms);
-        let age_ms_max = u64::from(self.recovery.days.div_ceil(BASES_IN_TIME)) * DAY_MS;
-        let is_old = age_ms > age_ms_max && progress.archived > progress.base.position;
-        // The last one is read back first: otherwise a busy partition would never have one that counts.
-        let is_due =
-            progress.check_base_at.is_none() && (outweighs || is_old || self.lacks_base(progress));
-        if (is_due || progress.damaged_base.is_some()) && next_base.is_none() {
-            let (hosted, objects) = (Arc::clone(&self.hosted), Arc::clone(&self.objects));
-            let damaged = progress.damaged_base.take();
-            let taken = async move {
-                let view = BaseBackupView::open(&hosted).await?;
-                if let Some(damaged) = damaged
-                    && begins_history(&objects, damaged).await?
-                {
-                    begin_history(&objects, view.end).await?;
-                }
-                let base = view.store(&hosted, &objects).await?;
-                if let Some(damaged) = damaged.filter(|old| old.position < base.position) {
-                    give_up_base(&objects, damaged).await?;
-                }
-                Ok(base)
-            };
-            *next_base = Some(rt::spawn_background(taken));
-        }
-        Ok(())
     }
 
     /// Brings the table's meta object up to date. That is up to its first partition, unless `is_last_chance`.
@@ -586,13 +456,10 @@ impl Archiver {
 
     /// What tidying has to leave.
     fn kept(&self, description: &Description) -> Kept {
-        let kept_ms = u64::from(self.recovery.days).saturating_mul(DAY_MS);
-        let offered_ms = self.node.options.clock.now_ms().saturating_sub(kept_ms);
-        let offered_ms = offered_ms.max(self.recovery.since_ms);
         let state = self.node.control.region_state();
         let reads: Vec<HistoryRead> = state.history_reads(self.hosted.spec.table).collect();
-        let needed_ms = reads.iter().map(|one| one.from_ms).fold(offered_ms, u64::min);
-        let from_ms = needed_ms.saturating_sub(KEPT_LONGER_MS);
+        let from_ms =
+            keep_from_ms(offered_ms(self.recovery, self.node.options.clock.now_ms()), &reads);
         let is_read = reads.iter().any(|one| one.gets_on);
         Kept { from_ms, is_read, partitions: description.split_partitions() }
     }

@@ -10,7 +10,7 @@
 
 use crate::archiving::log::Interrupted;
 use crate::objects::{OBJECT_BYTES, Objects, as_put};
-use meridian_archive::{ArchivedItem, BaseBackupChunk, BaseBackupEnd, ObjectName};
+use meridian_archive::{ArchivedItem, BaseBackupChunk, BaseBackupEnd, ObjectName, is_pinned};
 use meridian_base::Change;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -156,6 +156,10 @@ impl Writer<'_> {
         }
         self.confirm_leadership().await?;
         if stored.is_ok() {
+            // The partition has lost committed changes, which a backup must keep.
+            if is_pinned(&objects.pins(partition).await?, &name) {
+                return Err(Interrupted::Pinned(whole));
+            }
             tracing::warn!(
                 object = whole,
                 "a base backup has other items than its partition; replacing it"

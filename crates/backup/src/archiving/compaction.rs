@@ -6,11 +6,12 @@
 //!   round after its upload.
 //! - Only positions that the change log has released are compacted, because newer small segments
 //!   are still being read back.
+//! - A segment that a backup names is neither merged nor deleted.
 //!
 //! Tested by `cluster_tests/backup/archive.rs`.
 
 use crate::objects::{ObjectError, Objects, SEGMENT_CHANGES_MAX, as_put, note_damaged};
-use meridian_archive::{LogSegment, ObjectName, runs, superseded};
+use meridian_archive::{ArchiveError, LogSegment, ObjectName, is_pinned, runs, superseded};
 use meridian_base::{PartitionId, Position};
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 const PLAIN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// What a round has to do.
+#[derive(Default)]
 struct Round {
     /// Merged segments, each with the parts that still exist.
     parts: BTreeMap<ObjectName, Vec<ObjectName>>,
@@ -25,47 +27,68 @@ struct Round {
     runs: Vec<Vec<ObjectName>>,
 }
 
+impl Round {
+    fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.runs.is_empty()
+    }
+}
+
 async fn plan(objects: &Objects, of: PartitionId, upto: Position) -> Result<Round, ObjectError> {
     let mut segments = objects.segment_sizes(of, Position(0)).await?;
     segments.retain(|(name, _)| matches!(name, ObjectName::Log { last, .. } if *last <= upto));
     let names: Vec<ObjectName> = segments.iter().map(|(name, _)| *name).collect();
-    let mut parts: BTreeMap<ObjectName, Vec<ObjectName>> = BTreeMap::new();
-    let superseded = superseded(&names);
+    let mut superseded = superseded(&names);
     segments.retain(|(name, _)| !superseded.contains_key(name));
+    if superseded.is_empty() && runs(&segments).is_empty() {
+        return Ok(Round::default());
+    }
+    let Some(pins) = objects.pins_for_deletion(of).await? else { return Ok(Round::default()) };
+    // Merging them would store their changes twice.
+    segments.retain(|(name, _)| !is_pinned(&pins, name));
+    // A backup that began after a merge names its output, so the names of the pins do not suffice.
+    for pin in pins {
+        if superseded.keys().any(|part| is_pinned(&[pin], part)) {
+            match as_put(objects.pin(&pin).await)? {
+                Ok(read) => read.objects().for_each(|name| _ = superseded.remove(&name)),
+                Err(_) => superseded.retain(|part, _| !is_pinned(&[pin], part)),
+            }
+        }
+    }
+    let mut parts: BTreeMap<ObjectName, Vec<ObjectName>> = BTreeMap::new();
     for (part, whole) in superseded {
         parts.entry(whole).or_default().push(part);
     }
     Ok(Round { parts, runs: runs(&segments) })
 }
 
-/// One round: deletes what was merged in the one before, unless somebody may be reading it, then merges.
+/// One round: deletes what was merged in the one before, unless somebody may be reading it, then merges. Returns the
+/// damage that it could not repair.
 pub async fn merge(
     objects: &Objects,
     of: PartitionId,
     upto: Position,
     is_read: bool,
-) -> Result<(), ObjectError> {
-    let due = plan(objects, of, upto).await?;
-    if due.parts.is_empty() && due.runs.is_empty() {
-        return Ok(());
+) -> Result<Option<ArchiveError>, ObjectError> {
+    if plan(objects, of, upto).await?.is_empty() {
+        return Ok(None);
     }
     // The wait can last as long as a restore, so the segments are listed again afterwards.
     let _memory = objects.workspace().reserve_for_compaction().await;
-    let Round { parts, runs } = plan(objects, of, upto).await?;
+    let (Round { parts, runs }, mut damage) = (plan(objects, of, upto).await?, None);
     for (whole, parts) in parts {
         match as_put(read(objects, whole).await)? {
             Ok(_) if is_read => {}
             Ok(_) => objects.delete(&parts).await?,
             Err(why) => {
                 note_damaged(&why);
-                join(objects, &parts).await?;
+                damage = join(objects, &parts).await?.or(damage);
             }
         }
     }
     for run in runs {
-        join(objects, &run).await?;
+        damage = join(objects, &run).await?.or(damage);
     }
-    Ok(())
+    Ok(damage)
 }
 
 async fn read(objects: &Objects, name: ObjectName) -> Result<(LogSegment, usize), ObjectError> {
@@ -73,8 +96,8 @@ async fn read(objects: &Objects, name: ObjectName) -> Result<(LogSegment, usize)
     Ok((LogSegment::decode(&objects.name_of(&name), &plain)?, plain.len()))
 }
 
-/// Puts segments that follow each other as few, up to the first that is damaged.
-async fn join(objects: &Objects, run: &[ObjectName]) -> Result<(), ObjectError> {
+/// Puts segments that follow each other as few, up to the first that is damaged, whose error it returns.
+async fn join(objects: &Objects, run: &[ObjectName]) -> Result<Option<ArchiveError>, ObjectError> {
     let mut joined: Option<LogSegment> = None;
     let mut bytes = 0;
     for name in run {
@@ -82,7 +105,7 @@ async fn join(objects: &Objects, run: &[ObjectName]) -> Result<(), ObjectError> 
             Ok(read) => read,
             Err(why) => {
                 note_damaged(&why);
-                break;
+                return put(objects, joined, run).await.map(|()| Some(why));
             }
         };
         let follows = |one: &LogSegment| {
@@ -99,7 +122,7 @@ async fn join(objects: &Objects, run: &[ObjectName]) -> Result<(), ObjectError> 
             bytes = size;
         }
     }
-    put(objects, joined, run).await
+    put(objects, joined, run).await.map(|()| None)
 }
 
 /// Puts a segment, unless it is one of those that it was made of.

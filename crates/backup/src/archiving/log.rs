@@ -32,6 +32,10 @@ pub enum Interrupted {
     Control(ProposalError),
     #[error("the partition was split, and its items belong to its children")]
     Sealed,
+    #[error(
+        "a backup needs {0}, which has other items than its partition; the next write allows a new base backup"
+    )]
+    Pinned(String),
     /// The change log lacks what is not archived.
     #[error(transparent)]
     Gap(Gap),

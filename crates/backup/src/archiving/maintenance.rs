@@ -7,8 +7,9 @@ use crate::archive::Archive;
 use crate::archiving::compaction::merge;
 use crate::bundles::pace::Turn;
 use crate::objects::{BaseBackups, First, ObjectError, Objects};
-use meridian_archive::{ArchivedPartition, expired, expiry_marker, serves};
+use meridian_archive::{ArchiveError, ArchivedPartition, expired, expiry_marker, serves};
 use meridian_base::{PartitionId, Position};
+use meridian_control::region::{HistoryRead, Recovery};
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,10 @@ const INTERVAL: Duration = Duration::from_secs(600);
 const INTERVAL_TAIL_AGES: u32 = 12;
 /// The listings of a round.
 const REQUESTS: u32 = 3;
+/// How much longer than it is offered a history is kept, ms: a restore may just have been requested, or may be reading
+/// it in another region.
+const KEPT_LONGER_MS: u64 = 3600 * 1000;
+pub(crate) const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// What a round has to leave.
 #[derive(Debug, Clone)]
@@ -39,7 +44,7 @@ pub struct Maintenance {
     is_urgent: bool,
     turn: Option<Turn>,
     has_begun: bool,
-    under_way: Option<rt::JoinHandle<Result<(), ObjectError>>>,
+    under_way: Option<rt::JoinHandle<Result<Option<ArchiveError>, ObjectError>>>,
 }
 
 impl Default for Maintenance {
@@ -95,9 +100,15 @@ impl Maintenance {
         kept: impl FnOnce() -> Kept,
     ) {
         if let Some(done) = self.under_way.take_if(|task| task.is_finished())
-            && let Ok(Err(why)) = done.await
+            && let Ok(outcome) = done.await
         {
-            tracing::warn!(partition = of.0, %why, "archive maintenance failed and will be retried");
+            match outcome {
+                Ok(None) => {}
+                Ok(Some(damage)) => node.report_damage(&damage).await,
+                Err(why) => {
+                    tracing::warn!(partition = of.0, %why, "archive maintenance failed and will be retried");
+                }
+            }
         }
         if self.under_way.is_none() && self.is_due(node) {
             (self.since, self.has_begun, self.is_urgent, self.turn) =
@@ -105,27 +116,40 @@ impl Maintenance {
             let (objects, kept) = (Arc::clone(objects), kept());
             self.under_way = Some(rt::spawn_background(async move {
                 expire(&objects, of, kept.from_ms).await?;
-                merge(&objects, of, upto, kept.is_read).await?;
-                expire_parents(&objects, &kept.partitions, kept.from_ms).await
+                let damage = merge(&objects, of, upto, kept.is_read).await?;
+                expire_parents(&objects, &kept.partitions, kept.from_ms).await.map(|_| damage)
             }));
         }
     }
 }
 
-/// Deletes what is needed for no time from this one on, ms since the Unix epoch.
+/// The earliest time that a history must keep, if `offered_ms` is the earliest that can be requested now.
+pub(crate) fn keep_from_ms(offered_ms: u64, reads: &[HistoryRead]) -> u64 {
+    let needed_ms = reads.iter().map(|read| read.from_ms).fold(offered_ms, u64::min);
+    needed_ms.saturating_sub(KEPT_LONGER_MS)
+}
+
+/// The earliest time that a recovery period offers.
+pub(crate) fn offered_ms(recovery: Recovery, now_ms: u64) -> u64 {
+    now_ms.saturating_sub(u64::from(recovery.days) * DAY_MS).max(recovery.since_ms)
+}
+
+/// Deletes what is needed for no time from this one on, ms since the Unix epoch, and for no backup. Returns false if a
+/// pending backup has prevented that.
 pub async fn expire(
     objects: &Objects,
     of: PartitionId,
     keep_from_ms: u64,
-) -> Result<(), ObjectError> {
+) -> Result<bool, ObjectError> {
     let BaseBackups { mut names, ends, .. } = bases_up_to(objects, of, keep_from_ms).await?;
     names.extend(objects.segments(of, Position(0)).await?);
     let expired = expired(of, &names, &ends, keep_from_ms);
     let marker = expiry_marker(of, &names, &ends, keep_from_ms);
+    // The marker also keeps new backups from choosing an older base backup.
     if let Some(marker) = marker.filter(|marker| !expired.is_empty() && !names.contains(marker)) {
         objects.put(&marker, Vec::new()).await?;
     }
-    objects.delete(&expired).await
+    objects.delete_unpinned(of, expired).await
 }
 
 async fn bases_up_to(
@@ -137,17 +161,18 @@ async fn bases_up_to(
     objects.bases(of, First::Oldest, past).await
 }
 
-/// Expires the objects of the ancestors of all of a table's partitions, which have no leader that would.
+/// Expires the objects of the ancestors of all of a table's partitions, which have no leader that would. Returns false
+/// if a pending backup has prevented that.
 pub async fn expire_parents(
     objects: &Objects,
     partitions: &[ArchivedPartition],
     keep_from_ms: u64,
-) -> Result<(), ObjectError> {
+) -> Result<bool, ObjectError> {
     if partitions.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
     // Behind a split that cannot be read, there may be descendants that still need an ancestor.
-    let Some(lineage) = objects.whole_lineage(partitions).await? else { return Ok(()) };
+    let Some(lineage) = objects.whole_lineage(partitions).await? else { return Ok(true) };
     let mut based = BTreeSet::new();
     for child in Vec::from_iter(lineage.born_before(keep_from_ms)) {
         let BaseBackups { names, ends, .. } = bases_up_to(objects, child, keep_from_ms).await?;
@@ -155,10 +180,12 @@ pub async fn expire_parents(
     }
     let gone = lineage.expired_parents(&based);
     for parent in Vec::from_iter(lineage.parents()) {
-        if gone.contains(&parent) {
-            objects.delete_partition(parent).await?;
-        } else {
-            expire(objects, parent, keep_from_ms).await?;
+        let is_done = match gone.contains(&parent) {
+            true => objects.delete_partition(parent).await?,
+            false => expire(objects, parent, keep_from_ms).await?,
+        };
+        if !is_done {
+            return Ok(false);
         }
     }
     // Readers start from the newest meta object, which a former leader may have written from an older catalog.
@@ -168,5 +195,5 @@ pub async fn expire_parents(
             objects.delete(&[split.name()]).await?;
         }
     }
-    Ok(())
+    Ok(true)
 }

@@ -63,9 +63,8 @@ pub async fn repair_log(
             names.push(name);
         }
     }
-    for name in bad {
-        log.objects.delete(&[name]).await?;
-        names.retain(|kept| *kept != name);
+    if log.objects.delete_unpinned(log.hosted.spec.partition, bad.clone()).await? {
+        names.retain(|kept| !bad.contains(kept));
     }
     Ok(is_whole)
 }

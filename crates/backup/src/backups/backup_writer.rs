@@ -1,4 +1,4 @@
-//! Writes one partition's part of a backup while the local replica is the leader.
+//! Writes one partition's part of a full backup while the local replica is the leader.
 //!
 //! The items are copied from one view of the current state. The view's time is reported
 //! immediately, so that the backup's point in time is known while items are still being copied. The
@@ -22,10 +22,12 @@ use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use crate::restore::reading::{Reached, stored};
 use meridian_archive::{BaseBackupEnd, ObjectName, TableMeta, Watermark};
 use meridian_base::{BackupId, PartitionId, Position};
-use meridian_control::region::{BackupCommand, BackupRecord, Command};
+use meridian_control::region::{BackupCommand, BackupRecord, Command, ManifestStep, RegionState};
 use meridian_control::stored::Stored;
 use meridian_partition::Consumer;
+use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
@@ -70,6 +72,7 @@ impl BackupWriter {
     }
 
     async fn attempt(&self) -> Result<(), Interrupted> {
+        self.await_full_backup().await?;
         let Some(record) = self.record() else { return Ok(()) };
         let cursor = self.hosted.ensure_consumer(Consumer::Backup).await?;
         let mut reached = self.base(&record, cursor).await?;
@@ -110,6 +113,26 @@ impl BackupWriter {
             let (backup, covered_ms) = (self.backup, closed.commit_ms);
             self.report(BackupCommand::Covered { backup, partition, covered_ms }).await?;
         }
+    }
+
+    /// For a manifest, reports only the time of the last commit, and then waits in case it becomes a full backup.
+    async fn await_full_backup(&self) -> Result<(), Interrupted> {
+        let (backup, partition) = (self.backup, self.hosted.spec.partition);
+        let Some(record) = self.record().filter(BackupRecord::is_manifest) else { return Ok(()) };
+        if record.parts.get(&partition).is_some_and(|part| part.based_ms.is_none()) {
+            self.hosted.close_commit_time().await?;
+            let committed_ms = self.hosted.replica.header().committed_ms;
+            let step = ManifestStep::Begun { partition, committed_ms };
+            match self.report(BackupCommand::Manifest { backup, step }).await {
+                Ok(()) | Err(Interrupted::Control(ProposalError::Refused(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let mut state = self.node.control.watch_region();
+        let is_full = |state: &Arc<RegionState>| {
+            state.all_backups().get(&backup).is_some_and(|record| !record.is_manifest())
+        };
+        state.wait_for(is_full).await.map(drop).map_err(|_| Refused::Retry.into())
     }
 
     /// Reads the items back. They are there only as they are now: where they are not as they were put, they

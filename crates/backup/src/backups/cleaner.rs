@@ -4,18 +4,18 @@
 //! # Invariants
 //!
 //! - A backup's record is removed only after its objects have been deleted.
-//! - A table's history is deleted only together with the last backup of the deleted table, and
-//!   never while a table with that id exists, because a re-added replica reuses its id.
+//! - The objects that a backup shares with others or with a history are left to [`super::collection`].
 //! - Each vault has its own task, so one that fails or hangs delays only the backups with copies in it.
 //!
 //! Tested by `cluster_tests/backup/{backups,vaults}.rs`.
 
-use crate::archive::{Archive, backup_subject};
-use crate::objects::ObjectError;
+use super::collection::Scope;
+use super::expirer::collect_table;
+use crate::archive::Archive;
 use async_trait::async_trait;
 use meridian_archive::Subject;
 use meridian_base::BackupId;
-use meridian_control::region::{BackupCommand, BackupRecord, Command, RegionState};
+use meridian_control::region::{BackupCommand, BackupKind, BackupRecord, Command, RegionState};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
@@ -63,7 +63,7 @@ impl Cleaner {
     }
 
     /// Returns the last error; one backup that fails does not delay the others.
-    async fn clean(&mut self, state: &RegionState) -> Result<(), ObjectError> {
+    async fn clean(&mut self, state: &RegionState) -> Result<(), String> {
         let mut outcome = Ok(());
         let now_ms = self.node.options.clock.now_ms();
         for backup in state.all_backups().values() {
@@ -120,7 +120,7 @@ impl RegionTask for Cleaner {
             let (node, deleted) = (Arc::clone(&self.node), self.deleted_copies.clone());
             Task::start(delete_copies(node, vault.clone(), deleted))
         });
-        self.clean(&state).await.map_err(|error| error.to_string())?;
+        self.clean(&state).await?;
         Ok(Some(INTERVAL))
     }
 }
@@ -154,17 +154,14 @@ async fn delete_copies(node: Arc<Archive>, vault: String, deleted: DeletedCopies
     }
 }
 
-async fn remove(node: &Archive, backup: &BackupRecord) -> Result<(), ObjectError> {
-    let (subject, state) = (backup_subject(backup), node.control.region_state());
-    let needs = |other: &BackupRecord| !other.deleting && backup_subject(other) == subject;
-    let is_needed = match subject {
-        Subject::Table(table) => {
-            state.table_by_id(table).is_some() || state.all_backups().values().any(needs)
-        }
-        Subject::Backup(_) => false,
-    };
-    if let Some(objects) = node.objects_of(subject).filter(|_| !is_needed) {
-        objects.delete_all().await?;
+async fn remove(node: &Archive, backup: &BackupRecord) -> Result<(), String> {
+    if backup.kind == BackupKind::User
+        && let Some(objects) = node.objects_of(Subject::Backup(backup.id))
+    {
+        objects.delete_all().await.map_err(|error| error.to_string())?;
+    }
+    if backup.kind == BackupKind::System || backup.is_manifest() {
+        collect_table(node, backup.table, Scope::AllPartitions).await?;
     }
     Ok(())
 }

@@ -1,4 +1,11 @@
-//! On-demand backups: writing them, and removing those that are deleted or expired.
+//! On-demand backups: writing and checking them, and deleting the objects that nothing needs any more.
 
 pub mod backup_writer;
 pub mod cleaner;
+mod collection;
+pub mod expirer;
+mod manifest_writer;
+pub mod manifests;
+pub mod scrubber;
+#[cfg(test)]
+mod tests;

@@ -16,6 +16,8 @@ pub fn note_damaged(why: &ArchiveError) {
 mod bundles;
 mod keys;
 mod lineage;
+mod manifest;
+mod pins;
 #[cfg(test)]
 mod tests;
 mod watermarks;
@@ -38,7 +40,7 @@ use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// How long one attempt of a request to the archive may make no progress.
@@ -120,6 +122,8 @@ pub struct Objects {
     /// Chunks of bases that cannot be read, and why.
     unreadable: Mutex<BTreeMap<ObjectName, ArchiveError>>,
     lists: tokio::sync::Mutex<Option<Arc<watermarks::Lists>>>,
+    /// Set once [`Objects::meta`] has found that they are those of a backup with a manifest.
+    view: OnceLock<Box<manifest::View>>,
 }
 
 pub(crate) fn nonce() -> [u8; NONCE_BYTES] {
@@ -149,6 +153,7 @@ impl Objects {
             rate_limit: None,
             unreadable,
             lists,
+            view: OnceLock::new(),
         }
     }
 
@@ -164,7 +169,12 @@ impl Objects {
 
     /// The objects that concern all tables of the same region.
     fn of_region(&self) -> Objects {
-        let prefix = Prefix { subject: Subject::REGION, ..self.prefix.clone() };
+        self.sibling(Subject::REGION)
+    }
+
+    /// The objects of another subject of the same region.
+    pub(crate) fn sibling(&self, subject: Subject) -> Objects {
+        let prefix = Prefix { subject, ..self.prefix.clone() };
         let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.clock));
         Objects::new(self.store.clone(), workspace, self.master.clone(), prefix, clock)
     }
@@ -185,7 +195,8 @@ impl Objects {
 
     /// An object's whole name.
     pub fn name_of(&self, name: &ObjectName) -> String {
-        self.prefix.object(name)
+        let shared = self.view.get().and_then(|view| view.holder_of(name));
+        shared.unwrap_or(self).prefix.object(name)
     }
 
     fn path(&self, name: &ObjectName) -> Path {
@@ -310,6 +321,17 @@ impl Objects {
         name: &ObjectName,
         bulk_bytes: Option<u64>,
     ) -> Result<Option<Vec<u8>>, ObjectError> {
+        match self.view.get() {
+            Some(view) => view.get(name, bulk_bytes).await,
+            None => self.download(name, bulk_bytes).await,
+        }
+    }
+
+    async fn download(
+        &self,
+        name: &ObjectName,
+        bulk_bytes: Option<u64>,
+    ) -> Result<Option<Vec<u8>>, ObjectError> {
         let Some(sealed) = self.read(name, bulk_bytes).await? else { return Ok(None) };
         Ok(Some(self.open(name, sealed).await?))
     }
@@ -346,6 +368,9 @@ impl Objects {
         under: &str,
         after: Option<Path>,
     ) -> Result<Vec<(ObjectName, u64)>, ObjectError> {
+        if let Some(view) = self.view.get() {
+            return view.list(under).await;
+        }
         let path = Path::from(format!("{}/{under}", self.prefix));
         let parse =
             |meta: ObjectMeta| Some((self.prefix.parse_object(meta.location.as_ref())?, meta.size));
@@ -460,7 +485,7 @@ impl Objects {
             |name: &&ObjectName| matches!(name, ObjectName::Meta { at_ms: at } if *at <= at_ms);
         match names.iter().rfind(before).or(names.first()) {
             Some(name) => Ok(Some(self.described(name).await?)),
-            None => Ok(None),
+            None => self.open_manifest().await,
         }
     }
 
@@ -507,18 +532,9 @@ impl Objects {
         Ok(Some(wrong))
     }
 
+    /// Deletes everything of a backup or of its copy. The objects of a table may be pinned.
     pub async fn delete_all(&self) -> Result<(), ObjectError> {
-        self.delete_under(Path::from(self.prefix.to_string())).await
-    }
-
-    /// Deletes all objects of a partition. The watermark goes first, so that no reader relies on the rest.
-    pub async fn delete_partition(&self, partition: PartitionId) -> Result<(), ObjectError> {
-        self.delete(&[ObjectName::Watermark { partition }]).await?;
-        let under = ObjectName::partition_prefix(partition);
-        self.delete_under(Path::from(format!("{}/{under}", self.prefix))).await
-    }
-
-    async fn delete_under(&self, all: Path) -> Result<(), ObjectError> {
+        let all = Path::from(self.prefix.to_string());
         let paths = self.store.list(&all, None, |meta| Some(meta.location)).await?;
         Ok(self.store.delete(paths).await?)
     }

@@ -260,6 +260,8 @@ fn shown(node: &Plans, global: &GlobalState, backup: &BackupRecord) -> Backup {
         copying_to: vaults(false),
         failing_vaults: failing.map(|(vault, _)| vault.clone()).collect(),
         copy_error: copy_error(backup),
+        shared: backup.is_manifest(),
+        damage: backup.damage().cloned(),
     }
 }
 

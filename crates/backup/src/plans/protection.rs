@@ -36,9 +36,23 @@ pub fn list(node: &NodeContext) -> Vec<TableProtection> {
                 overdue: overdue.collect(),
                 restore_test_error: failed.and_then(|test| test.error.clone()),
                 copy_error: newest.and_then(copy_error),
+                damaged_backups: Vec::new(),
             }
         };
-    Planning::new(&global, &region, now_ms).protection().into_iter().map(row).collect()
+    let mut rows =
+        Vec::from_iter(Planning::new(&global, &region, now_ms).protection().into_iter().map(row));
+    for backup in region.backups().filter(|backup| backup.damage().is_some()) {
+        let table = region.table_by_id(backup.table).map_or(&backup.table_name, |it| &it.name);
+        let damaged_backups = vec![backup.id.0];
+        match rows.iter_mut().find(|row| row.table == *table) {
+            Some(row) => row.damaged_backups.extend(damaged_backups),
+            None => {
+                let (region, table) = (node.options.region.clone(), table.clone());
+                rows.push(TableProtection { region, table, damaged_backups, ..Default::default() });
+            }
+        }
+    }
+    rows
 }
 
 pub(crate) fn copy_error(backup: &BackupRecord) -> Option<String> {
@@ -70,6 +84,7 @@ fn set_gauges(row: &TableProtection) {
         ("meridian_backup_age_seconds", seconds(row.backup_age_s)),
         ("meridian_backup_copy_age_seconds", seconds(row.copy_age_s)),
         ("meridian_backup_overdue", f64::from(!row.overdue.is_empty())),
+        ("meridian_backups_damaged", row.damaged_backups.len() as f64),
         ("meridian_restore_test_age_seconds", seconds(row.restore_test_age_s)),
         ("meridian_restore_test_duration_seconds", seconds(row.restore_ms) / 1000.0),
         ("meridian_restore_test_failed", f64::from(row.restore_test_error.is_some())),

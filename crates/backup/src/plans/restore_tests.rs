@@ -59,7 +59,7 @@ impl RegionTask for RestoreTests {
     }
 
     async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        if !self.node.trusts_clock() {
+        if !self.node.archive.trusts_clock() {
             self.driver = None;
             return Ok(Some(INTERVAL));
         }

@@ -34,7 +34,9 @@ impl Scheduler {
 #[async_trait]
 impl RegionTask for Scheduler {
     async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        if self.node.trusts_clock() && !self.node.control.global_state().backup_plans().is_empty() {
+        if self.node.archive.trusts_clock()
+            && !self.node.control.global_state().backup_plans().is_empty()
+        {
             follow_plans(&self.node, term, &mut self.writes).await?;
         }
         Ok(Some(INTERVAL))

@@ -4,7 +4,6 @@ use crate::archive::Archive;
 use crate::restore::restores::Restores;
 use async_trait::async_trait;
 use meridian_admin::backend::AdminError;
-use meridian_base::Clock;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
@@ -48,12 +47,5 @@ impl Deref for Plans {
 
     fn deref(&self) -> &NodeContext {
         &self.archive
-    }
-}
-
-impl Plans {
-    /// Schedules are followed only once this node's clock has been found to agree with the others.
-    pub(super) fn trusts_clock(&self) -> bool {
-        self.clock.is_sure() && !self.clock.is_wrong()
     }
 }

@@ -2,6 +2,7 @@
 
 use meridian_replica::pacer::Pacer;
 use meridian_runtime as rt;
+use std::sync::Arc;
 
 /// A restore that is held back reads so many times as fast as it writes.
 const READ_FASTER: u64 = 4;
@@ -10,20 +11,33 @@ const READ_FASTER: u64 = 4;
 pub struct RateLimit {
     /// Bytes a second that are written.
     pub limit: u64,
-    pacer: Pacer,
-    /// Held by who reads.
-    reading: tokio::sync::Mutex<()>,
+    /// How many replicas process the same bytes, of which each counts its share.
+    replicas: u64,
+    pacer: Arc<Pacer>,
+    /// Held during a read.
+    reading: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl RateLimit {
     /// So many bytes a second, at least one.
     pub fn new(limit: u64) -> Self {
-        RateLimit { limit, pacer: Pacer::new(limit), reading: tokio::sync::Mutex::default() }
+        RateLimit {
+            limit,
+            replicas: 1,
+            pacer: Arc::new(Pacer::new(limit)),
+            reading: Arc::default(),
+        }
+    }
+
+    /// The same limit for a bulk load, so that a table is restored as fast as if only its leaders did the work.
+    pub fn shared_by(&self, replicas: u64) -> Self {
+        let (pacer, reading) = (Arc::clone(&self.pacer), Arc::clone(&self.reading));
+        RateLimit { limit: self.limit, replicas, pacer, reading }
     }
 
     /// Waits until what was read or written before has had its time; these bytes take theirs from then on.
     pub async fn write(&self, bytes: u64) {
-        rt::sleep_until(self.pacer.reserve(bytes)).await;
+        rt::sleep_until(self.pacer.reserve(bytes / self.replicas)).await;
     }
 
     /// Reads something once its turn has come, one after the other; how many bytes it has is known only then.
@@ -34,7 +48,7 @@ impl RateLimit {
         let _turn = self.reading.lock().await;
         self.write(0).await;
         let read = read.await?;
-        self.pacer.reserve(read.as_ref().map_or(0, Vec::len) as u64 / READ_FASTER);
+        self.pacer.reserve(read.as_ref().map_or(0, Vec::len) as u64 / READ_FASTER / self.replicas);
         Ok(read)
     }
 }

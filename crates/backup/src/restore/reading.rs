@@ -16,7 +16,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{
     ArchiveError, BaseBackupChunk, BaseBackupEnd, Coverage, Lineage, Listing, ObjectName, Part,
-    RestorePlan, TableMeta, Watermark, has_gap, reach, serves, unbroken,
+    RestorePlan, Split, TableMeta, Watermark, has_gap, reach, serves, unbroken,
 };
 use meridian_base::{PartitionId, Position, boxed};
 use meridian_model::KeyRange;
@@ -137,9 +137,9 @@ pub async fn size_at(objects: &Objects, part: &Part, at_ms: u64) -> Result<Size,
     Ok(Size { base_bytes: share(size.base_bytes), log_bytes: share(size.log_bytes) })
 }
 
-/// What restoring one partition of a backup reads.
+/// What restoring a backup reads of one partition.
 pub struct PartObjects {
-    /// The chunks and the end of its base backup, and its segments.
+    /// The chunks and the end of its base backup, its segments, and its split if its children continue it.
     pub names: Vec<ObjectName>,
     pub watermark: Watermark,
 }
@@ -155,24 +155,17 @@ pub async fn backup_objects(
     };
     let parts = stream::iter(lineage.parts_at(at_ms)).map(|part| async move {
         let listings = Listings::of(objects, &part, (at_ms, at_ms)).await?;
-        let mut names = Vec::new();
-        for plan in listings.plan(&part, at_ms)? {
-            names.extend(plan.chunks().chain([plan.end()]).chain(plan.segments.iter().copied()));
-        }
-        let watermark =
-            listings.watermark.ok_or(ArchiveError::NoBase { partition: part.partition })?;
-        // A later base backup may end the plan before the watermark does.
-        let ends = names.iter().filter_map(|name| match *name {
-            ObjectName::Log { last: position, .. } | ObjectName::BaseBackupEnd { position, .. } => {
-                Some(position)
-            }
-            _ => None,
-        });
-        let watermark =
-            Watermark { position: ends.max().unwrap_or(watermark.position), ..watermark };
-        Ok::<_, ObjectError>(PartObjects { names, watermark })
+        let pins =
+            part.pins(&listings.plan(&part, at_ms)?, &listings.sizes).into_iter().map(|pin| {
+                let split = part.ancestry.iter().find(|it| it.parent == pin.watermark.partition);
+                let names = pin.objects().chain(pin.end()).chain(split.map(Split::name)).collect();
+                (pin.watermark.partition, PartObjects { names, watermark: pin.watermark })
+            });
+        Ok::<_, ObjectError>(Vec::from_iter(pins))
     });
-    Ok(Some((meta, parts.buffered(PARTITIONS_AT_ONCE).boxed().try_collect().await?)))
+    let parts: Vec<_> = parts.buffered(PARTITIONS_AT_ONCE).boxed().try_collect().await?;
+    // Siblings may have the same ancestors.
+    Ok(Some((meta, BTreeMap::from_iter(parts.into_iter().flatten()).into_values().collect())))
 }
 
 /// A chunk of a base, and its object's name. After one that is damaged later plans are for the base before.

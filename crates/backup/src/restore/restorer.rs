@@ -1,111 +1,30 @@
-//! Fills one partition of a restored table from the archive of its source.
-//!
-//! Items keep their original versions and are merged like changes from another region, so writing
-//! one again has no effect.
+//! Reports a partition as restored, on its leader.
 //!
 //! # Invariants
 //!
-//! - Items are written in key order, one request at a time, and nothing else writes to the table
-//!   during the restore. The last stored item therefore marks the progress, and a new leader
-//!   resumes after it.
-//! - A partition counts as restored when all of its items are committed, it refuses further ones, and every global index
-//!   has applied them. A leader whose catalog lags must not restore the items that clients have deleted since.
+//! - A partition counts as restored when a quorum has all its items durably, and so has every global index.
 //!
-//! Tested by `cluster_tests/backup/archive.rs`.
+//! Tested by `cluster_tests/backup/{archive,bulk_loads}.rs`.
 
-use crate::archive::Archive;
-use crate::objects::{ObjectError, Objects};
-use crate::restore::reading::{PartitionReader, size_at};
-use meridian_archive::{ArchiveError, ArchivedItem, KeyHistory, Part};
-use meridian_base::{
-    Cause, Change, Hlc, Incarnation, JobToken, Origin, Position, Version, VersionVector,
-};
-use meridian_control::feature_level::Feature;
-use meridian_control::region::{Command, RestoreSource, Restored};
-use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
-use meridian_replica::admission::Chunk;
-use meridian_replica::control::control_client::ProposalError;
+use crate::objects::Objects;
+use crate::restore::partition::{Attempts, Interrupted, PartitionRestore};
+use crate::restore::proposer::Proposer;
+use meridian_control::region::{Command, RegionState};
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
-use meridian_replica::refused::Refused;
-use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
-use meridian_storage::Control;
-use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
 
-/// Initial and maximum backoff after a failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// After so many attempts in a row that failed by what is in the archive, nothing but an operator helps.
-const GIVE_UP_MIN: u32 = 5;
-/// For how many archive read-back intervals a failing restore is retried before it is reported as
-/// impossible, since recent objects may still be uploaded again. Two attempts fall within that
-/// time.
-const GIVE_UP_CHECKS: u32 = 3;
-/// Interval between attempts to write items, and between checks of the indexes.
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between progress reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// Items, and bytes of items, that one request writes at most: about as much as one log entry takes.
-const BATCH_ITEMS: usize = 2048;
-const BATCH_BYTES_MAX: u64 = 1000 * 1024;
-/// A restore that is held back writes as many requests a second, so that none is felt, but none of fewer
-/// bytes: below that a request costs the nodes more than what is in it.
-const HELD_BATCHES_PER_S: u64 = 50;
-const HELD_BATCH_BYTES_MIN: u64 = 64 * 1024;
-/// Batches that wait to be written, while more is read.
-const BATCHES_AHEAD: usize = 2;
+/// How long a partition waits for a running voter that is still loading, after a quorum has its items.
+const LAST_VOTER_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why restoring stopped for now.
-#[derive(Debug, thiserror::Error)]
-pub enum Interrupted {
-    /// The object store, or what is in it.
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    #[error(transparent)]
-    Refused(#[from] Refused),
-    /// The archive says nothing of the table.
-    #[error("the archive has no description of the table")]
-    Undescribed,
-    #[error("the region group: {0}")]
-    Control(ProposalError),
-}
-
-impl Interrupted {
-    /// True when the archive lacks what is needed, or has it damaged.
-    fn is_of_archive(&self) -> bool {
-        match self {
-            // The leader of the source may yet get there.
-            Interrupted::Object(ObjectError::Archive(ArchiveError::NotArchived { .. })) => false,
-            Interrupted::Object(ObjectError::Archive(_)) | Interrupted::Undescribed => true,
-            Interrupted::Object(
-                ObjectError::Store(_) | ObjectError::Silent | ObjectError::Spill(_),
-            )
-            | Interrupted::Refused(_)
-            | Interrupted::Control(_) => false,
-        }
-    }
-}
-
-impl From<ArchiveError> for Interrupted {
-    fn from(error: ArchiveError) -> Self {
-        Interrupted::Object(error.into())
-    }
-}
-
-/// Restores one partition.
 pub struct Restorer {
-    pub node: Arc<Archive>,
+    pub restore: PartitionRestore,
     pub hosted: Arc<HostedPartition>,
-    /// The objects of the source.
-    pub objects: Arc<Objects>,
-    pub source: RestoreSource,
-    /// How far it is.
-    pub restored: Mutex<Restored>,
+    /// The objects of the source, unless the replicas have loaded its items themselves.
+    pub objects: Option<Arc<Objects>>,
 }
 
 impl Restorer {
@@ -115,285 +34,49 @@ impl Restorer {
     }
 
     async fn run(self) {
-        let report = self.hosted.tasks.begin("restore", "");
-        let mut retries = Retries::new(report, BACKOFF_MIN, BACKOFF_MAX);
-        let partition = self.hosted.spec.partition.0;
-        let mut hopeless = 0u32;
-        let mut since = rt::now();
-        let timeout = self.node.check_every() * GIVE_UP_CHECKS;
-        while let Err(why) = retries.attempt(self.attempt()).await {
-            hopeless = if why.is_of_archive() { hopeless + 1 } else { 0 };
-            since = if hopeless > 1 { since } else { rt::now() };
-            let cause = if hopeless > 0 { "archive" } else { "other" };
-            metrics::counter!("meridian_restore_failures_total", "cause" => cause).increment(1);
-            if hopeless >= GIVE_UP_MIN {
-                let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-                tracing::error!(
-                    table = table.0,
-                    partition = partition.0,
-                    %why,
-                    "a restore lacks objects of the archive and will be retried"
-                );
-                if since.elapsed() >= timeout {
-                    let why = why.to_string();
-                    let command = Command::RestoreFailed { table, partition, why };
-                    // One that is lost is followed by the next.
-                    let _ = self.node.propose_to_region(&command).await;
-                }
-                rt::sleep(timeout / 2).await;
-                continue;
-            }
-            tracing::warn!(partition, %why, "restoring a partition failed and will be retried");
-            retries.wait().await;
+        let mut attempts = Attempts::new(self.hosted.tasks.begin("restore", ""));
+        while let Err(why) = attempts.retries.attempt(self.attempt()).await {
+            attempts.back_off(&self.restore, why).await;
         }
-        tracing::info!(partition, "a partition is restored");
+        tracing::info!(partition = self.hosted.spec.partition.0, "a partition is restored");
     }
 
     async fn attempt(&self) -> Result<(), Interrupted> {
-        let (at_ms, range) = (self.source.at_ms, &self.hosted.spec.range);
-        let (_, lineage) =
-            self.objects.history(at_ms, range).await?.ok_or(Interrupted::Undescribed)?;
-        let parts_ms = if rt::is_planted(rt::Planted::ForgottenParent) { u64::MAX } else { at_ms };
-        let parts = lineage.parts_at(parts_ms).into_iter().filter_map(|part| part.within(range));
-        let parts: Vec<Part> = parts.collect();
-        *self.restored.lock().expect("no holder panics") = Restored::default();
-        tokio::select! {
-            biased;
-            filled = self.fill(&parts) => filled?,
-            never = self.report_progress() => match never {},
+        let (restore, hosted) = (&self.restore, &self.hosted);
+        match &self.objects {
+            Some(objects) => Proposer { restore, hosted, objects }.run().await?,
+            None => self.await_loads().await?,
         }
-        if self.node.feature_level().allows(Feature::JobFences) {
-            self.hosted.order(Order::FenceJobs(self.token().next())).await?;
-        }
-        self.await_indexes().await;
-        let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-        let at_ms = self.node.options.clock.now_ms();
+        let (table, partition) = (hosted.spec.table, hosted.spec.partition);
+        let at_ms = restore.node.options.clock.now_ms();
         let restored = Command::PartitionRestored { table, partition, at_ms };
-        self.node.propose_to_region(&restored).await.map_err(Interrupted::Control)
+        restore.node.propose_to_region(&restored).await.map_err(Interrupted::Control)
     }
 
-    async fn fill(&self, parts: &[Part]) -> Result<(), Interrupted> {
-        let done = self.last_key().await?;
-        if !self.hosted.replica.marks().admits_job(self.token()) || !self.is_pending().await? {
-            return Ok(());
+    async fn await_loads(&self) -> Result<(), Interrupted> {
+        // A member can acknowledge this leader's entries only after it has loaded or installed the items.
+        self.hosted.close_commit_time().await?;
+        let (node, deadline) = (&self.restore.node, rt::now() + LAST_VOTER_TIMEOUT);
+        while rt::now() < deadline {
+            let status = self.hosted.group.status();
+            let mut others = status.voters.iter().filter(|voter| **voter != node.id());
+            if others.all(|voter| status.matched.contains_key(voter) || !node.answers(*voter)) {
+                break;
+            }
+            rt::sleep(POLL_INTERVAL).await;
         }
-        // Before the wait for memory, so that the progress of the table counts partitions that wait.
-        for part in parts {
-            let size = size_at(&self.objects, part, self.source.at_ms).await?;
-            self.restored.lock().expect("no holder panics").bytes_total += size.base_bytes;
-        }
-        for part in parts {
-            self.copy(part, done.as_deref()).await?;
-        }
+        let mut state = node.control.watch_region();
+        let _ = state.wait_for(|state| self.is_indexed(state)).await;
         Ok(())
     }
 
-    /// A table is restored once, before any other job can write to it.
-    fn token(&self) -> JobToken {
-        JobToken { region: self.hosted.spec.region, number: 0 }
-    }
-
-    /// Whether the partition is still to be restored, according to the current state of the region.
-    async fn is_pending(&self) -> Result<bool, Interrupted> {
-        let state = self.node.region_as_of_now().await;
-        let state = state.ok_or(Interrupted::Control(ProposalError::NotApplied))?;
-        let restore = state.table_by_id(self.hosted.spec.table).and_then(|it| it.restore.as_ref());
-        Ok(restore.is_some_and(|restore| restore.pending.contains(&self.hosted.spec.partition)))
-    }
-
-    /// The key of the last item that is there; none when there is none.
-    async fn last_key(&self) -> Result<Option<Vec<u8>>, Interrupted> {
-        // Not held up by a freeze, as merging is not.
-        self.hosted.barrier.pass().await?;
-        let spec = &self.hosted.spec;
-        let mut last = None;
-        let items = layout::items(spec.table, &spec.range).reversed();
-        let scanned = self.hosted.engine.scan(items, &mut |key, _| {
-            last = Some(layout::encoded_of(key).to_vec());
-            Control::Break(())
-        });
-        scanned.map_err(|e| Refused::Broken(e.to_string()))?;
-        Ok(last)
-    }
-
-    /// Tells the region group again and again how far the partition is.
-    async fn report_progress(&self) -> Infallible {
-        let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-        loop {
-            rt::sleep(REPORT_INTERVAL).await;
-            let restored = *self.restored.lock().expect("no holder panics");
-            let command = Command::RestoreProgress { table, partition, restored };
-            // One that is lost is followed by the next.
-            let _ = self.node.propose_to_region(&command).await;
-        }
-    }
-
-    /// Writes what a partition of the source held, as far as it is not `done`.
-    async fn copy(&self, from: &Part, done: Option<&[u8]>) -> Result<(), Interrupted> {
-        let (batches, mut read) = mpsc::channel(BATCHES_AHEAD);
-        let write = async {
-            while let Some(batch) = read.recv().await {
-                self.write(batch).await?;
-            }
-            Ok(())
-        };
-        tokio::try_join!(self.read(from, done, batches), write)?;
-        Ok(())
-    }
-
-    /// Reads what a partition of the source held, in order of key.
-    async fn read(
-        &self,
-        from: &Part,
-        done: Option<&[u8]>,
-        batches: mpsc::Sender<Vec<ArchivedItem>>,
-    ) -> Result<(), Interrupted> {
-        let mut reader = PartitionReader::at(&self.objects, from, self.source.at_ms).await?;
-        while let Some(keys) = reader.next_batch().await? {
-            let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
-            self.send(items, done, &batches).await;
-        }
-        Ok(())
-    }
-
-    async fn send(
-        &self,
-        mut items: Vec<ArchivedItem>,
-        done: Option<&[u8]>,
-        to: &mpsc::Sender<Vec<ArchivedItem>>,
-    ) {
-        let there =
-            done.map_or(0, |done| items.partition_point(|item| item.key.as_slice() <= done));
-        for item in items.drain(..there) {
-            self.count(1, item.bytes());
-        }
-        let bytes_max = self.node.rate_limit.as_ref().map_or(BATCH_BYTES_MAX, |rate_limit| {
-            (rate_limit.limit / HELD_BATCHES_PER_S).clamp(HELD_BATCH_BYTES_MIN, BATCH_BYTES_MAX)
-        });
-        let largest =
-            Chunk { items: BATCH_ITEMS, bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) };
-        for batch in batches(items, self.hosted.admission.chunk(largest)) {
-            // Who writes them has failed: that error is the one that counts.
-            if to.send(batch).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    async fn write(&self, items: Vec<ArchivedItem>) -> Result<(), Interrupted> {
-        let bytes: u64 = items.iter().map(ArchivedItem::bytes).sum();
-        if let Some(rate_limit) = &self.node.rate_limit {
-            rate_limit.write(bytes).await;
-        }
-        let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
-        loop {
-            let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
-            match self.hosted.restore(changes.clone(), self.token()).await {
-                Ok(outcomes) if !outcomes.iter().any(waits) => break,
-                // It may have been applied: merging it twice is merging it once.
-                Ok(_) | Err(Refused::Retry | Refused::Unknown | Refused::ShortOfDisk) => {
-                    rt::sleep(RETRY_INTERVAL).await;
-                }
-                Err(refused) => return Err(refused.into()),
-            }
-        }
-        metrics::counter!("meridian_restored_bytes_total").increment(bytes);
-        self.count(changes.len(), bytes);
-        Ok(())
-    }
-
-    fn count(&self, items: usize, bytes: u64) {
-        let mut restored = self.restored.lock().expect("no holder panics");
-        *restored = *restored + Restored { items: items as u64, bytes, bytes_total: 0 };
-    }
-
-    /// A version from a clock that was ahead is brought back to now: as a change of another region it would
-    /// have to wait until its time has come.
-    fn change(&self, item: ArchivedItem) -> Change {
-        let now = Hlc::from_ms(self.node.options.clock.now_ms());
-        let version = Version { hlc: item.version.hlc.min(now), ..item.version };
-        Change {
-            key: item.key,
-            image: Some(item.image),
-            origin: Origin {
-                region: item.version.region,
-                partition: self.hosted.spec.partition,
-                incarnation: Incarnation(0),
-                position: Position(0),
-            },
-            version,
-            base: VersionVector::default(),
-            cause: Cause::Write,
-            commit_ms: self.source.at_ms,
-        }
-    }
-
-    /// Waits until every global index has taken what is written.
-    async fn await_indexes(&self) {
-        let end = self.hosted.replica.header().position;
-        let behind = |(reader, cursor): (&Consumer, &Position)| match reader {
-            Consumer::Index(_) => *cursor < end,
-            Consumer::Region(_)
-            | Consumer::Stream
-            | Consumer::Archive
-            | Consumer::Backup
-            | Consumer::Foreign(..)
-            | Consumer::Copy(_) => false,
-        };
-        while self.hosted.replica.marks().cursors.iter().any(behind) {
-            rt::sleep(RETRY_INTERVAL).await;
-        }
-    }
-}
-
-/// True when a change is not among the items yet.
-fn waits(change: &Replicated) -> bool {
-    match change.outcome {
-        ReplicatedOutcome::Parked | ReplicatedOutcome::Refused => true,
-        ReplicatedOutcome::Applied
-        | ReplicatedOutcome::Stale
-        | ReplicatedOutcome::Same
-        | ReplicatedOutcome::Diverged => false,
-    }
-}
-
-/// Items in portions for one request each, of so many bytes at most unless one item has more.
-fn batches(items: Vec<ArchivedItem>, chunk: Chunk) -> Vec<Vec<ArchivedItem>> {
-    let mut batches: Vec<Vec<ArchivedItem>> = Vec::new();
-    let mut bytes = 0;
-    for item in items {
-        bytes += item.bytes();
-        match batches.last_mut() {
-            Some(last) if last.len() < chunk.items && bytes < chunk.bytes as u64 => last.push(item),
-            Some(_) | None => {
-                bytes = item.bytes();
-                batches.push(vec![item]);
-            }
-        }
-    }
-    batches
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use meridian_base::RegionId;
-
-    #[test]
-    fn portions_keep_to_their_bytes_and_an_item_that_has_more_stands_alone() {
-        let check = |bytes: &[usize], expected: &[usize]| {
-            let version = Version { hlc: Hlc::from_ms(1), region: RegionId::default() };
-            let item = |bytes: &usize| ArchivedItem {
-                key: vec![1],
-                image: vec![0; *bytes - 1].into(),
-                version,
-            };
-            let portions =
-                batches(bytes.iter().map(item).collect(), Chunk { items: BATCH_ITEMS, bytes: 100 });
-            assert_eq!(portions.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{bytes:?}");
-        };
-        check(&[], &[]);
-        check(&[40, 40, 40], &[2, 1]);
-        check(&[500, 10, 10, 500], &[1, 2, 1]);
+    /// Whether every global index has been backfilled from this partition.
+    fn is_indexed(&self, state: &RegionState) -> bool {
+        state.table_by_id(self.hosted.spec.table).is_none_or(|table| {
+            table.definition.global_indexes.iter().all(|wanted| {
+                let index = table.index(&wanted.index.name);
+                index.is_some_and(|index| !index.unfilled.contains(&self.hosted.spec.partition))
+            })
+        })
     }
 }

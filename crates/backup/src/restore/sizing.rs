@@ -8,7 +8,9 @@ use crate::restore::reading::{PARTITIONS_AT_ONCE, size_at};
 use futures_util::{StreamExt, stream};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
-use meridian_control::partition_count::ranges_for_data;
+use meridian_control::partition_count::{
+    FILLED_PARTITIONS_MAX, INITIAL_PARTITIONS_MAX, ranges_for_data,
+};
 use meridian_control::region::RestoreSource;
 use meridian_control::table::TableDefinition;
 use meridian_model::KeyRange;
@@ -26,8 +28,16 @@ impl Archive {
 
     /// The ranges for about `bytes` of items whose keys are not known.
     pub fn ranges_for_bytes(&self, definition: &TableDefinition, bytes: u64) -> Vec<KeyRange> {
-        let minimum = self.partitions_min(definition);
-        ranges_for_data(&[(KeyRange::full(), bytes)], self.initial_partition_bytes(), minimum)
+        self.ranges_for(definition, &[(KeyRange::full(), bytes)])
+    }
+
+    fn ranges_for(&self, definition: &TableDefinition, sizes: &[(KeyRange, u64)]) -> Vec<KeyRange> {
+        let maximum = match self.feature_level().allows(Feature::BulkLoads) {
+            true => FILLED_PARTITIONS_MAX,
+            false => INITIAL_PARTITIONS_MAX,
+        };
+        let count = self.partitions_min(definition)..=maximum;
+        ranges_for_data(sizes, self.initial_partition_bytes(), count)
     }
 
     #[boxed]
@@ -43,7 +53,7 @@ impl Archive {
             // Older nodes expect boundaries between hash values, which a source that has split may not have.
             return self.ranges_for_bytes(definition, sizes.iter().map(|(_, bytes)| bytes).sum());
         }
-        ranges_for_data(&sizes, self.initial_partition_bytes(), self.partitions_min(definition))
+        self.ranges_for(definition, &sizes)
     }
 
     /// Lists the source's partitions in `sizes`. Until it is measured, each counts as one new partition.

@@ -161,6 +161,12 @@ async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
         _ = async { state.wait_for(is_withdrawn).await.is_ok() } => return true,
         outcome = copy(node, vault, &backup) => outcome,
     };
+    let is_first_failure = backup.copies.get(vault).is_some_and(|copy| copy.error.is_none());
+    if let Err(CopyError::Archive(ObjectError::Archive(error))) = &outcome
+        && is_first_failure
+    {
+        node.report_damage(error).await;
+    }
     let (id, error) = (backup.id, outcome.err().map(|error| error.to_string()));
     match &error {
         None => tracing::info!(backup = id.0, vault, "a backup was copied"),
@@ -173,7 +179,7 @@ async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
             );
             metrics::counter!("meridian_backup_failures_total").increment(1);
             // Messages differ in their request ids, and repeating them would only fill the region's log.
-            if backup.copies.get(vault).is_some_and(|copy| copy.error.is_some()) {
+            if !is_first_failure {
                 return false;
             }
         }

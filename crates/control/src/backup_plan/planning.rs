@@ -91,10 +91,10 @@ impl<'a> Planning<'a> {
         (ms <= self.now_ms.saturating_add(AHEAD_MS_MAX)).then_some(ms)
     }
 
-    /// A plan's available backups of a table, by their scheduled times.
+    /// A plan's restorable backups of a table, by their scheduled times. A damaged one thus displaces no other.
     pub(super) fn made_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
         let scheduled = self.backups_of(table).iter().filter_map(|backup| {
-            let run = backup.run.filter(|run| run.plan == plan.id && backup.is_available())?;
+            let run = backup.run.filter(|run| run.plan == plan.id && is_restorable(backup))?;
             Some((self.credible(run.scheduled_ms)?, *backup))
         });
         scheduled.collect()
@@ -103,7 +103,7 @@ impl<'a> Planning<'a> {
     /// The same, with those that it has adopted. Of several with the same time, one counts until it has expired.
     fn retained_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
         let adopted = self.backups_of(table).iter().filter_map(|backup| {
-            let run = backup.run.filter(|_| backup.is_available())?;
+            let run = backup.run.filter(|_| is_restorable(backup))?;
             let mut names = plan.settings.adopted.iter();
             let is_adopted = names.any(|name| backup.name == backup_name(name, run.scheduled_ms))
                 && self.global.backup_plans().values().all(|other| other.id != run.plan);
@@ -262,6 +262,7 @@ impl<'a> Planning<'a> {
                     bytes: 0,
                     at_ms: self.now_ms,
                     received_ms: None,
+                    may_share: self.global.feature_level().allows(Feature::Manifests),
                 };
                 // The longest wait comes first, so that a frequent schedule starves no table.
                 due.insert((last_ms, table.id), run);
@@ -470,7 +471,7 @@ impl<'a> Planning<'a> {
             let (plans, overdue) = planned.remove(&table.id).unwrap_or_default();
             let available =
                 || self.backups_of(table.id).iter().copied().filter(|it| it.is_available());
-            let newest = available().next_back();
+            let newest = available().rfind(|it| is_restorable(it));
             let newest_copied =
                 available().rfind(|it| it.copies.values().any(|copy| copy.is_complete));
             let runs = self.region.runs_of(table.id);
@@ -490,4 +491,8 @@ impl<'a> Planning<'a> {
         };
         self.tables().filter_map(of_table).collect()
     }
+}
+
+fn is_restorable(backup: &BackupRecord) -> bool {
+    backup.is_available() && backup.damage().is_none()
 }

@@ -66,6 +66,9 @@ pub enum Command {
         restore: Option<Box<RestoreSource>>,
         created_ms: u64,
     },
+    /// Applies a command that creates a restored table, whose replicas then load their items themselves. Requires
+    /// `Feature::BulkLoads`.
+    LoadInBulk(Box<Command>),
     /// Every partition has a leader, or a change of settings is done: ACTIVE.
     TableActive {
         #[serde(with = "stored::id")]

@@ -45,6 +45,10 @@ pub use backup::jobs::{
     ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX,
     JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
 };
+pub use backup::manifests::{
+    ArchiveDamage, MANIFEST_ITSELF, ManifestRecord, ManifestStep, Scrub, ScrubFinding, ScrubPass,
+    VerifiedHistory,
+};
 pub use backup::restore_jobs::{
     CreatedTable, RestoreJob, RestoreJobChange, RestorePlan, RestorePurpose, RestoreStep,
     Verification,
@@ -182,6 +186,9 @@ pub struct TableRecord {
     /// Those of its removed parents. Requires `Feature::DiscardTotals`.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub discards: Discards,
+    /// The partitions whose history in the archive is damaged. Requires `Feature::Manifests`.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub archive_damage: BTreeMap<PartitionId, ArchiveDamage>,
 }
 
 impl HasTableId for Shared<TableRecord> {
@@ -433,6 +440,8 @@ pub struct RegionState {
     /// The id of the last backup.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) last_backup: u64,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) scrub: Scrub,
     #[serde(default, skip_serializing_if = "Jobs::is_empty")]
     pub(crate) jobs: Jobs,
     /// Separate from `jobs`, whose changes wake the tasks of all tables, because checkpoints are frequent.

@@ -18,8 +18,15 @@ fn place() -> BucketPlace {
 
 fn backup() -> [Command; 2] {
     let (table, backup) = ("t".to_owned(), "b".to_owned());
-    let create =
-        BackupCommand::Create { table, backup, items: 0, bytes: 0, at_ms: 5, received_ms: None };
+    let create = BackupCommand::Create {
+        table,
+        backup,
+        items: 0,
+        bytes: 0,
+        at_ms: 5,
+        received_ms: None,
+        may_share: false,
+    };
     [create, BackupCommand::Abort { backup: BACKUP, at_ms: 6 }].map(Command::Backup)
 }
 

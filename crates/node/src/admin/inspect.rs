@@ -97,6 +97,10 @@ pub async fn status(node: &Node) -> ClusterStatus {
             epoch: record.epoch,
             applied: applied.map(|index| index.0),
             asleep: node.hosting.sleeping_partition(record.id).is_some(),
+            loading: node
+                .catalog()
+                .table_by_id(record.table)
+                .is_some_and(|it| it.is_loading(record)),
             has_majority: Some(has_majority(node, record, observed)),
         }
     });

@@ -226,8 +226,13 @@ impl Node {
             delivery: delivery.clone(),
         };
         let start_tasks = Box::new(move |hosted: &_| tasks.start(hosted));
-        let replicas =
-            Arc::new(LocalReplicas::new(replication.clone(), table_keys.clone(), start_tasks));
+        let loader = meridian_backup::restore::loader::of(&archive);
+        let replicas = Arc::new(LocalReplicas::new(
+            replication.clone(),
+            table_keys.clone(),
+            start_tasks,
+            loader,
+        ));
         let groups = Arc::new(ControlGroups::new(replication.clone(), global, region));
         let membership = Arc::new(Membership::new(groups.clone(), starts));
         replication.performance.record_named_keys(replication.id(), table_keys.names().to_vec());

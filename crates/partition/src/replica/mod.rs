@@ -10,6 +10,7 @@
 //! Tested by `replica/tests.rs` (fence, equal bytes, installs cut short) and by every simulation.
 
 mod apply;
+mod bulk_load;
 mod changed_keys;
 mod install;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use crate::layout::{self, PartitionSpec};
 use crate::{PartitionError, SnapshotReader, ownership};
 pub use apply::CONFLICTS_KEPT;
 pub(crate) use apply::TRIM_MAX;
+pub use bulk_load::BulkLoad;
 use changed_keys::ChangedKeys;
 use install::Installing;
 use meridian_base::Position;

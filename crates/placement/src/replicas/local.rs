@@ -3,6 +3,7 @@
 use meridian_base::PartitionId;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::load_request::Loader;
 use meridian_replica::partitions::table_keys::TableKeys;
 use meridian_replication::context::Replication;
 use std::collections::BTreeSet;
@@ -17,7 +18,8 @@ pub struct LocalReplicas {
     pub replication: Arc<Replication>,
     pub table_keys: Arc<TableKeys>,
     pub(crate) start_tasks: StartTasks,
-    /// Partitions whose replicas are being opened, rebuilt or put to sleep.
+    pub(crate) loader: Loader,
+    /// Partitions whose replicas are being opened, loaded, rebuilt or put to sleep.
     pub(crate) moving: Mutex<BTreeSet<PartitionId>>,
 }
 
@@ -26,8 +28,9 @@ impl LocalReplicas {
         replication: Arc<Replication>,
         table_keys: Arc<TableKeys>,
         start_tasks: StartTasks,
+        loader: Loader,
     ) -> Self {
-        LocalReplicas { replication, table_keys, start_tasks, moving: Mutex::default() }
+        LocalReplicas { replication, table_keys, start_tasks, loader, moving: Mutex::default() }
     }
 
     /// Whether no task holds a [`Moving`].

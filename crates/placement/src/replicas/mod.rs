@@ -2,6 +2,7 @@
 
 pub mod assigned;
 pub mod children;
+mod loading;
 pub mod local;
 pub mod orphans;
 pub mod ownership;

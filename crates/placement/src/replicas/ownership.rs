@@ -70,21 +70,22 @@ impl SealFlush {
     }
 }
 
-/// Opens the engine's copy of a replica. It may block.
+/// Opens the engine's copy of a replica. It may block. `keeps_state` is set if the replica has a log, or has just been
+/// loaded.
 pub fn open(
     engine: Arc<dyn Engine>,
     spec: PartitionSpec,
-    has_log: bool,
+    keeps_state: bool,
     stage: Stage,
     flush: &SealFlush,
 ) -> Result<PartitionReplica, PartitionError> {
-    if !has_log
+    if !keeps_state
         && ownership::is_newborn(engine.as_ref(), &spec)?
         && !rt::is_planted(rt::Planted::NewbornDeleted)
     {
         // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
         flush.run_once(engine.as_ref())?;
-    } else if !has_log {
+    } else if !keeps_state {
         // What the engine holds was left by a replica whose log was dropped.
         PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
     }

@@ -5,13 +5,13 @@
 //! - A replica is closed and its data deleted only when the catalog, which never moves backwards,
 //!   no longer assigns it to this node. If the replica was moved to another node, that must be
 //!   confirmed as current after the replica has been closed.
-//! - A replica that must be rebuilt from a peer does not block any other.
+//! - A replica that must be loaded, or rebuilt from a peer, does not block any other.
 //! - A replica is opened, rebuilt, put to sleep or removed by one task at a time ([`Moving`]).
 
 use crate::replicas::assigned::{held, spec_of};
 use crate::replicas::local::LocalReplicas;
 use crate::replicas::local::Moving;
-use crate::replicas::{assigned, orphans, ownership};
+use crate::replicas::{assigned, loading, orphans, ownership};
 use futures_util::future::BoxFuture;
 use meridian_base::boxed;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
@@ -147,6 +147,10 @@ async fn reconcile_once(
             complete = false;
             continue;
         }
+        if table.is_loading(record) && !node.log.knows(GroupId::Partition(*id).to_u64()) {
+            rt::spawn(load_and_open(moving, (*record).clone(), (*table).clone()));
+            continue;
+        }
         // Whether all items are known that expire is not stored.
         let may_sleep = state.may_sleep(table)
             && table.definition.ttl.is_none()
@@ -199,8 +203,28 @@ pub enum Begins {
     Open,
     /// Open, together with the other child of its split.
     Child(ownership::SealFlush),
+    /// Open, with the items that it has just loaded.
+    Loaded,
     /// Asleep, if nothing is left to do for it.
     Asleep,
+}
+
+async fn load_and_open(moving: Moving, record: PartitionRecord, table: TableRecord) {
+    let node = Arc::clone(&moving.node);
+    let opened = async {
+        let Some(moving) = loading::load(moving, &record, &table).await? else { return Ok(()) };
+        open(moving, &record, &table, Begins::Loaded).await
+    };
+    if let Err(why) = opened.await {
+        tracing::warn!(table = table.name, partition = record.id.0, %why, "cannot load a restored replica; retrying");
+    }
+    // Without this, the group would wait for an election timeout.
+    let hosted = node.hosting.partition(record.id);
+    if let Some(hosted) = hosted.filter(|_| record.first_leader == Some(node.id()))
+        && hosted.group.leader().is_none()
+    {
+        let _ = hosted.group.elect().await;
+    }
 }
 
 /// Opens a replica.
@@ -214,17 +238,18 @@ pub async fn open(
     let node = &Arc::clone(&moving.node);
     let spec = spec_of(node, record, table)?;
     let engine = Arc::clone(&node.engine);
-    let (has_log, stage) = (node.log.knows(GroupId::Partition(record.id).to_u64()), record.stage);
+    let has_log = node.log.knows(GroupId::Partition(record.id).to_u64());
+    let (keeps_state, stage) = (has_log || matches!(begins, Begins::Loaded), record.stage);
     let opened = spec.clone();
     let flush = match &begins {
         Begins::Child(flush) => flush.clone(),
-        Begins::Open | Begins::Asleep => ownership::SealFlush::default(),
+        Begins::Open | Begins::Loaded | Begins::Asleep => ownership::SealFlush::default(),
     };
     let is_regional = table.strong_of(record.id).is_none();
     let load = is_regional.then(|| InitialLoad::of(&node.catalog(), table));
     let stores_marker = node.feature_level().allows(Feature::LoadMarkers);
     let replica = rt::blocking(move || {
-        let replica = ownership::open(engine, opened, has_log, stage, &flush)?;
+        let replica = ownership::open(engine, opened, keeps_state, stage, &flush)?;
         let may_lack_load = load.map_or(Ok(false), |load| load.check(&replica, stores_marker))?;
         Ok::<_, PartitionError>((replica, may_lack_load))
     });
@@ -388,7 +413,8 @@ async fn serve(
         return Ok(());
     }
     // The group of a partition with a cluster-wide id exists already, and adds this replica as a learner.
-    let is_new = table.status == TableStatus::Creating && !group.has_entries();
+    let is_new =
+        table.status == TableStatus::Creating && !group.has_entries() && !table.is_bulk_loaded();
     if is_new && strong.is_some() && rt::is_planted(rt::Planted::StrongSecondGroup) {
         let _ = group.initialize(&[node.id()]).await;
     } else if is_new && !record.id.is_cluster_wide() {

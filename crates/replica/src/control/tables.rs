@@ -6,6 +6,7 @@ use crate::errors::control_error;
 use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
 use meridian_base::{CLOCK_APART_MS_MAX, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::partition_count::for_throughput;
 use meridian_control::planner::{View, place_table};
@@ -81,6 +82,8 @@ impl NodeContext {
                 restore: restore.clone().map(Box::new),
                 created_ms: self.options.clock.now_ms(),
             };
+            let is_bulk = restore.is_some() && self.feature_level().allows(Feature::BulkLoads);
+            let command = if is_bulk { Command::LoadInBulk(Box::new(command)) } else { command };
             let command = match &source_state {
                 Some(state) => {
                     self.as_successor(state, (name, forced), command).derived_from(state)

@@ -9,6 +9,7 @@ pub mod hosting;
 pub mod initial_load;
 mod item_reads;
 pub mod load;
+pub mod load_request;
 pub mod marked_views;
 pub mod parked_hold;
 pub mod partition_machine;

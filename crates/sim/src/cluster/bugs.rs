@@ -126,6 +126,7 @@ pub const BUGS: &[Bug] = &[
     bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
         .splitting(ITEMS)
         .violating("restore"),
+    bug("premature-deletion", Planted::PrematureDeletion, &[Event::DaysPass]),
     bug("rpo-by-status", Planted::RpoByStatus, &[Event::RegionOutage])
         .bounded()
         .violating("rpo-limit"),

@@ -171,6 +171,7 @@ async fn scenario(world: Arc<World>) {
     }
     bounded(&world, "the comparison of replicas", contents::check_replicas(&world)).await;
     bounded(&world, "the passing of days", backups::retention::run(&world)).await;
+    bounded(&world, "the sharing of objects", backups::sharing::run(&world)).await;
 }
 
 async fn become_healthy(world: &Arc<World>) {

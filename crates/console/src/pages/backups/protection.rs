@@ -48,9 +48,13 @@ pub fn table(visit: &Visit<'_>, region: &str, tables: &[String]) -> Markup {
 fn state(row: &TableProtection) -> Markup {
     let errors =
         [("Restore test failed", &row.restore_test_error), ("Copy failed", &row.copy_error)];
-    let is_well = row.overdue.is_empty() && errors.iter().all(|(_, error)| error.is_none());
+    let damaged = Vec::from_iter(row.damaged_backups.iter().map(u64::to_string)).join(", ");
+    let is_well = row.overdue.is_empty()
+        && damaged.is_empty()
+        && errors.iter().all(|(_, error)| error.is_none());
     html! {
         @for what in &row.overdue { (badge(Tone::Bad, &format!("Overdue {what}"))) " " }
+        @if !damaged.is_empty() { (badge(Tone::Bad, "Damaged")) small.reason { "Backups " (damaged) } }
         @for (label, error) in errors {
             @if let Some(error) = error { (badge(Tone::Bad, label)) small.reason { (error) } }
         }

@@ -196,6 +196,7 @@ fn three_years_leave_exactly_the_expected_backups_through_outages_and_leader_cha
     world.regions[0].active_table("other");
     let (table, backup) = ("prod-orders".to_owned(), "by-hand".to_owned());
     world.regions[0].done(Command::Backup(BackupCommand::Create {
+        may_share: false,
         received_ms: None,
         table,
         backup,

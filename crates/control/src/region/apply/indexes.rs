@@ -101,6 +101,7 @@ impl RegionState {
             import: None,
             is_closing: false,
             requested_split: None,
+            archive_damage: BTreeMap::new(),
             sharing: crate::region::Sharing::default(),
             ..table.clone()
         };

@@ -9,7 +9,7 @@
 
 use super::indexes::{check_index_changes, moves};
 use crate::change_history;
-use crate::partition_count::INITIAL_PARTITIONS_MAX;
+use crate::partition_count::FILLED_PARTITIONS_MAX;
 use crate::region::backup::backups::LastBackup;
 use crate::region::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 use crate::region::local_settings::{LocalChange, LocalSettings};
@@ -109,6 +109,7 @@ impl RegionState {
                     NewTable { definition, partitions, forced, global, own, restore, created_ms };
                 self.create_table(name, &new)
             }
+            Command::LoadInBulk(command) => self.load_in_bulk(command),
             Command::TableActive { table } => self.table_active(*table),
             Command::UpdateTable { name, settings, at_ms } => {
                 self.update_table(name, settings, *at_ms)
@@ -226,7 +227,7 @@ impl RegionState {
         }
         let known = || self.tables.values().filter(|table| table.index_of.is_none()).count();
         let is_full = self.tables.len() >= TABLES_MAX && known() >= TABLES_MAX;
-        if is_full || new.partitions.len() > INITIAL_PARTITIONS_MAX as usize {
+        if is_full || new.partitions.len() > FILLED_PARTITIONS_MAX as usize {
             return Err(Refusal::LimitExceeded);
         }
         new.definition.check().map_err(Refusal::Definition)?;
@@ -281,6 +282,7 @@ impl RegionState {
             trigger_starts: Default::default(),
             failed_sources: Default::default(),
             discards: Default::default(),
+            archive_damage: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);

@@ -23,6 +23,7 @@ fn with_table() -> (Region, TableId) {
 fn ask(region: &mut Region, at_ms: u64) -> BackupId {
     let (table, backup) = ("t".to_owned(), "b".to_owned());
     match region.done(Command::Backup(BackupCommand::Create {
+        may_share: true,
         received_ms: None,
         table,
         backup,
@@ -94,6 +95,7 @@ fn a_table_waits_for_its_backups_and_they_outlive_it() {
     assert_eq!(left.len(), 1);
     assert_eq!((left[0].table, left[0].at_ms, left[0].table_name.as_str()), (table, 20, "t"));
     let other = Command::Backup(BackupCommand::Create {
+        may_share: true,
         received_ms: None,
         table: "t".to_owned(),
         backup: "b".to_owned(),
@@ -192,4 +194,83 @@ fn deletions_from_before_backups_had_a_size_are_read() {
     assert_eq!(read(r#"{"DeleteTable":{"name":"t"}}"#), delete(false, None));
     let sized = delete(true, last(3, 40));
     assert_eq!(Command::decode(&sized.encode()), Ok(sized));
+}
+
+fn with_manifest() -> (Region, TableId, BackupId) {
+    let (mut region, table) = with_table();
+    let change = LocalChange::Recovery(Some(7));
+    region.done(Command::ChangeOwn { name: "t".to_owned(), change, at_ms: 1 });
+    let backup = ask(&mut region, 10);
+    (region, table, backup)
+}
+
+fn accepts(region: &mut Region, command: BackupCommand) -> bool {
+    region.state.execute(&Command::Backup(command)).is_ok()
+}
+
+fn step(region: &mut Region, backup: BackupId, step: ManifestStep) -> bool {
+    accepts(region, BackupCommand::Manifest { backup, step })
+}
+
+fn verify(region: &mut Region, backup: BackupId) {
+    for partition in [FIRST, SECOND] {
+        assert!(step(region, backup, ManifestStep::Begun { partition, committed_ms: 12 }));
+    }
+    for partition in [FIRST, SECOND] {
+        let history = VerifiedHistory { base: 5, position: 9 };
+        assert!(step(region, backup, ManifestStep::Verified { partition, history }));
+    }
+}
+
+#[test]
+fn a_manifest_keeps_its_time_and_blocks_no_split() {
+    let (mut region, table, backup) = with_manifest();
+    assert!(region.state.may_split(region.state.table_by_id(table).unwrap()));
+    assert!(!step(&mut region, backup, ManifestStep::Stored));
+    verify(&mut region, backup);
+    assert!(step(&mut region, backup, ManifestStep::Begun { partition: FIRST, committed_ms: 99 }));
+    assert_eq!(RegionState::decode(&region.state.encode()).unwrap(), region.state);
+    assert!(!region.state.all_backups()[&backup].is_available());
+    assert!(step(&mut region, backup, ManifestStep::Stored));
+    let record = &region.state.all_backups()[&backup];
+    assert_eq!((record.is_available(), record.at_ms), (true, 12));
+    assert!(!step(&mut region, backup, ManifestStep::CopyInFull));
+}
+
+#[test]
+fn a_manifest_that_becomes_a_full_backup_ignores_its_delayed_steps() {
+    let (mut region, table, backup) = with_manifest();
+    verify(&mut region, backup);
+    assert!(step(&mut region, backup, ManifestStep::CopyInFull));
+    assert!(!step(&mut region, backup, ManifestStep::Stored));
+    assert_eq!(region.state.all_backups()[&backup].moment_ms(), None);
+    assert!(!region.state.may_split(region.state.table_by_id(table).unwrap()));
+}
+
+#[test]
+fn known_damage_names_its_backups_and_no_manifest_builds_on_it() {
+    let (mut region, table, old) = with_manifest();
+    verify(&mut region, old);
+    assert!(step(&mut region, old, ManifestStep::Stored));
+    let running = ask(&mut region, 11);
+    verify(&mut region, running);
+    let find = |region: &mut Region, finding| {
+        accepts(region, BackupCommand::Scrubbed { table, partition: FIRST, finding })
+    };
+    let damaged = || ScrubFinding::Checked { base_min: 6, errors: vec![(old.0, "lost".into())] };
+    assert!(find(&mut region, damaged()));
+    assert_eq!(region.state.all_backups()[&old].damage().unwrap(), "lost");
+    assert!(!step(&mut region, running, ManifestStep::Stored));
+    let full = ask(&mut region, 12);
+    assert!(!region.state.all_backups()[&full].is_manifest());
+
+    assert!(!find(&mut region, ScrubFinding::Repaired { base_min: 3 }));
+    assert!(find(&mut region, ScrubFinding::Repaired { base_min: 6 }));
+    assert_eq!(RegionState::decode(&region.state.encode()).unwrap(), region.state);
+    assert!(find(&mut region, damaged()), "the old backup is still damaged");
+    assert!(!region.state.table_by_id(table).unwrap().awaits_archive_repair());
+    assert!(region.state.scrub().suspects.is_empty());
+    assert!(find(&mut region, ScrubFinding::Checked { base_min: 0, errors: Vec::new() }));
+    assert_eq!(region.state.all_backups()[&old].damage(), None);
+    assert!(region.state.table_by_id(table).unwrap().archive_damage.is_empty());
 }

@@ -5,6 +5,8 @@
 //! partition then copies the changes committed between its view and that point. If a leader dies,
 //! its successor opens a new view, which moves the point in time.
 //!
+//! A backup of a table with point-in-time recovery copies nothing: see [`super::manifests`].
+//!
 //! When a table with point-in-time recovery is deleted, its archive becomes a backup, of the type
 //! that DynamoDB calls SYSTEM. Nothing is copied, and the table disappears only once all of it is
 //! archived.
@@ -20,7 +22,10 @@
 //! Tested by `backup_tests.rs`.
 
 use crate::region::command::{CommandResult, Done, Refusal};
-use crate::region::{LATE_UPLOADS_MS, RegionState, ScheduledRun, TableRecord, VaultCopy};
+use crate::region::{
+    LATE_UPLOADS_MS, ManifestRecord, ManifestStep, RegionState, ScheduledRun, ScrubFinding,
+    ScrubPass, TableRecord, VaultCopy,
+};
 use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{IndexStatus, TableDefinition, TableStatus};
@@ -96,6 +101,9 @@ pub struct BackupRecord {
     /// If other regions write to the table, the time up to which it has their writes. Requires `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
+    /// Set if it shares the objects of its table's archive. Requires `Feature::Manifests`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<ManifestRecord>,
 }
 
 impl BackupRecord {
@@ -159,7 +167,24 @@ pub enum BackupCommand {
         /// See [`BackupRecord::received_ms`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         received_ms: Option<u64>,
+        /// It is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_share: bool,
     },
+    /// This and the next two commands require `Feature::Manifests`.
+    Manifest {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        step: ManifestStep,
+    },
+    Scrubbed {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        #[serde(with = "stored::id")]
+        partition: PartitionId,
+        finding: ScrubFinding,
+    },
+    ScrubProgress(ScrubPass),
     /// The items of a partition are being taken for a backup.
     Based {
         #[serde(with = "stored::id")]
@@ -203,6 +228,7 @@ pub(crate) struct NewBackup<'a> {
     pub items: u64,
     pub bytes: u64,
     pub at_ms: u64,
+    pub may_share: bool,
 }
 
 impl RegionState {
@@ -228,6 +254,12 @@ impl RegionState {
             && table.indexes.iter().all(|index| index.status == IndexStatus::Active)
             && !table.is_being_filled()
             && !self.is_held(table.id)
+            && !table.awaits_archive_repair()
+    }
+
+    /// The highest id that a backup has had.
+    pub fn last_backup(&self) -> BackupId {
+        BackupId(self.last_backup)
     }
 
     /// True while a table that is being deleted has to wait for a backup of it.
@@ -242,11 +274,27 @@ impl RegionState {
 
     pub(crate) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
         match command {
-            BackupCommand::Create { table, backup, items, bytes, at_ms, received_ms } => {
-                let (items, bytes, at_ms) = (*items, *bytes, *at_ms);
-                let backup =
-                    self.new_backup(&NewBackup { table, name: backup, items, bytes, at_ms })?;
+            BackupCommand::Create {
+                table,
+                backup,
+                items,
+                bytes,
+                at_ms,
+                received_ms,
+                may_share,
+            } => {
+                let (items, bytes, at_ms, may_share) = (*items, *bytes, *at_ms, *may_share);
+                let new = NewBackup { table, name: backup, items, bytes, at_ms, may_share };
+                let backup = self.new_backup(&new)?;
                 Ok(self.add_backup(BackupRecord { received_ms: *received_ms, ..backup }))
+            }
+            BackupCommand::Manifest { backup, step } => self.advance_manifest(*backup, step),
+            BackupCommand::Scrubbed { table, partition, finding } => {
+                self.record_finding((*table, *partition), finding)
+            }
+            BackupCommand::ScrubProgress(pass) => {
+                self.scrub.pass = Some(*pass);
+                Ok(Done::Changed)
             }
             BackupCommand::Based { backup, partition, based_ms } => {
                 self.backup_based(*backup, *partition, *based_ms)
@@ -269,6 +317,8 @@ impl RegionState {
                 return Err(Refusal::InUse { status: table.status });
             }
         }
+        let is_manifest =
+            new.may_share && table.own.recovery.is_some() && !table.awaits_archive_repair();
         Ok(BackupRecord {
             id: BackupId(self.last_backup + 1),
             name: new.name.to_owned(),
@@ -289,6 +339,7 @@ impl RegionState {
             copies: BTreeMap::new(),
             aborted_copies: BTreeMap::new(),
             received_ms: None,
+            manifest: is_manifest.then(ManifestRecord::default),
         })
     }
 
@@ -319,6 +370,7 @@ impl RegionState {
             copies: BTreeMap::new(),
             aborted_copies: BTreeMap::new(),
             received_ms: None,
+            manifest: None,
         };
         self.add_backup(backup);
     }

@@ -8,6 +8,7 @@ mod job_changes;
 pub(super) mod jobs;
 #[cfg(test)]
 mod jobs_tests;
+pub(super) mod manifests;
 pub(super) mod restore_jobs;
 #[cfg(test)]
 mod restore_tests;

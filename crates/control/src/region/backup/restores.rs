@@ -10,10 +10,10 @@
 //! Tested by `restore_tests.rs`.
 
 use super::jobs::{ExportRecord, ExportScope};
-use crate::region::RegionState;
 use crate::region::apply::tables::note_times;
-use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::command::{Command, CommandResult, Done, Refusal};
 use crate::region::local_settings::{LocalChange, LocalSettings};
+use crate::region::{PartitionRecord, RegionState, TableRecord};
 use crate::stored;
 use crate::table::{StreamView, TableDefinition, TableStatus};
 use meridian_base::{BackupId, PartitionId, TableId};
@@ -163,13 +163,17 @@ pub struct Restore {
     pub failures: BTreeMap<PartitionId, String>,
     /// When the last one was filled, ms since the Unix epoch.
     pub done_ms: Option<u64>,
+    /// The replicas load their items before their groups start. Requires `Feature::BulkLoads`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bulk: bool,
 }
 
 impl Restore {
     /// Nothing is filled yet.
     pub(crate) fn begin(source: RestoreSource, partitions: &[PartitionId]) -> Self {
         let (progress, failures) = (BTreeMap::new(), BTreeMap::new());
-        Restore { source, pending: partitions.to_vec(), progress, failures, done_ms: None }
+        let pending = partitions.to_vec();
+        Restore { source, pending, progress, failures, done_ms: None, is_bulk: false }
     }
 
     /// How far it is, all partitions together; none as long as one has not begun.
@@ -196,8 +200,27 @@ fn exported_from_ms(export: &ExportRecord) -> u64 {
     }
 }
 
+impl TableRecord {
+    /// Whether the groups of its first partitions start from loaded items instead of an empty log.
+    pub fn is_bulk_loaded(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.is_bulk)
+    }
+
+    /// Whether a partition still has the voters that load its items. Its record changes only through a leader, which
+    /// can then send a snapshot.
+    pub fn has_loading_voters(&self, record: &PartitionRecord) -> bool {
+        self.is_bulk_loaded() && record.epoch == 1 && record.parent.is_none()
+    }
+
+    /// Whether a partition may have no leader yet, because its replicas are loading their items.
+    pub fn is_loading(&self, record: &PartitionRecord) -> bool {
+        self.has_loading_voters(record)
+            && self.restore.as_ref().is_some_and(|restore| restore.pending.contains(&record.id))
+    }
+}
+
 impl RegionState {
-    /// The restores, exports and rewinds under way that read a table's history.
+    /// The restores, exports, rewinds and backups under way that read a table's history.
     pub fn history_reads(&self, table: TableId) -> impl Iterator<Item = HistoryRead> {
         let restores = self.tables.values().filter_map(|table| table.restore.as_ref());
         let restores = restores
@@ -211,7 +234,21 @@ impl RegionState {
             .unfinished_rewinds()
             .filter(move |one| one.plan.table == table)
             .map(|one| HistoryRead { from_ms: one.plan.to_ms, gets_on: true });
-        restores.chain(exports).chain(rewinds)
+        let backups = self
+            .manifests_of(table)
+            .filter(|one| !one.is_available())
+            .map(|one| HistoryRead { from_ms: one.created_ms, gets_on: false });
+        restores.chain(exports).chain(rewinds).chain(backups)
+    }
+
+    pub(crate) fn load_in_bulk(&mut self, command: &Command) -> CommandResult {
+        let done = self.execute(command)?;
+        if let Done::Table(id) = done
+            && let Some(restore) = &mut self.table_mut(id)?.restore
+        {
+            restore.is_bulk = true;
+        }
+        Ok(done)
     }
 
     pub(crate) fn partition_restored(
@@ -265,7 +302,11 @@ impl RegionState {
         let table = self.table_mut(id)?;
         let restore = table.restore.as_mut().filter(|restore| restore.pending.contains(&partition));
         if let Some(restore) = restore {
-            restore.progress.insert(partition, restored);
+            // Every replica of a bulk load reports, and the furthest counts.
+            let known = restore.progress.get(&partition).filter(|_| restore.is_bulk);
+            if known.is_none_or(|known| known.bytes <= restored.bytes) {
+                restore.progress.insert(partition, restored);
+            }
             restore.failures.remove(&partition);
         }
         Ok(Done::Table(id))

@@ -77,6 +77,9 @@ pub struct NewRun {
     /// See [`BackupRecord::received_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
+    /// It is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_share: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,9 +272,9 @@ impl RegionState {
             return Err(Refusal::Stale);
         }
         let table = &self.table_by_id(new.table).ok_or(Refusal::TableNotFound)?.name;
-        let NewRun { items, bytes, at_ms, .. } = *new;
+        let NewRun { items, bytes, at_ms, may_share, .. } = *new;
         let mut backup =
-            self.new_backup(&NewBackup { table, name: &new.name, items, bytes, at_ms })?;
+            self.new_backup(&NewBackup { table, name: &new.name, items, bytes, at_ms, may_share })?;
         (backup.run, backup.follows_gap) = (Some(new.run), new.follows_gap);
         backup.received_ms = new.received_ms;
         let copy = VaultCopy { expires: new.expires_copy, ..VaultCopy::default() };

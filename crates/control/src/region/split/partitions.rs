@@ -10,7 +10,9 @@
 //! Tested by `tests.rs`.
 
 use crate::region::command::{CommandResult, Done, Refusal};
-use crate::region::{BackupPart, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord};
+use crate::region::{
+    BackupPart, BackupRecord, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord,
+};
 use crate::shared::Shared;
 use crate::stored;
 use crate::table::IndexStatus;
@@ -160,7 +162,7 @@ impl RegionState {
             && base.serves()
             && !base.is_being_filled()
             && base.definition.global_indexes.iter().all(|one| is_filled(&one.index.name))
-            && !self.is_held(table.id)
+            && self.backups_under_way(table.id).all(BackupRecord::is_manifest)
     }
 
     /// Whether a partition with a cluster-wide id cannot split. It can once the reversal is complete.
@@ -306,7 +308,9 @@ impl RegionState {
         for id in Vec::from_iter(self.backups_under_way(parent.table).map(|backup| backup.id)) {
             let backup = self.backup_mut(id)?;
             if let Some(part) = backup.parts.remove(&parent.id) {
-                let part = BackupPart { covered_ms: 0, ..part };
+                // The time of a manifest is fixed, so the parent's verified history remains valid.
+                let covered_ms = if backup.is_manifest() { part.covered_ms } else { 0 };
+                let part = BackupPart { covered_ms, ..part };
                 backup.parts.extend(children.map(|child| (child, part)));
             }
         }

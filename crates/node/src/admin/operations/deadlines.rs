@@ -16,7 +16,7 @@ use super::stop::stop;
 use crate::node::Node;
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use meridian_archive::ObjectName;
+use meridian_archive::{ObjectName, Subject};
 use meridian_backup::archive::backup_subject;
 use meridian_backup::jobs::JobSteps;
 use meridian_base::{BackupId, TableId};
@@ -314,13 +314,18 @@ async fn items(node: &Node, table: TableId) -> u64 {
         partitions.extend(&index.partitions);
     }
     let known = node.contents(partitions).await;
-    known.values().filter_map(|contents| contents.sizes.first()).map(|(items, _)| items).sum()
+    let stored = known.values().filter_map(|contents| contents.sizes.first());
+    // A replica that is being loaded is not open yet.
+    let loaded = table.restore.iter().filter(|it| it.is_bulk).flat_map(|it| it.progress.values());
+    stored.map(|(items, _)| *items).chain(loaded.map(|progress| progress.items)).sum()
 }
 
 /// The chunks that unfinished partitions have uploaded. A retry uploads the same numbers again, which is no progress.
 async fn chunks(node: &Node, backup: BackupId) -> Option<u64> {
     let backup = node.control.region_state().all_backups().get(&backup)?.clone();
-    let objects = node.archive.objects_of(backup_subject(&backup))?;
+    // A manifest may wait for the base backups of its table.
+    let shared = backup.is_manifest().then_some(Subject::Table(backup.table));
+    let objects = node.archive.objects_of(shared.unwrap_or(backup_subject(&backup)))?;
     let unfinished = backup.parts.iter().filter(|(_, part)| part.covered_ms == 0);
     let unfinished = Vec::from_iter(unfinished.map(|(id, _)| *id).take(LISTED_PARTITIONS_MAX));
     let mut chunks = BTreeSet::new();

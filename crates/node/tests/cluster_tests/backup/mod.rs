@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod archive_handover;
 pub(crate) mod backups;
+mod bulk_loads;
 pub(crate) mod bulk_puts;
 pub(crate) mod bundles;
 pub(crate) mod catalogue;
@@ -10,6 +11,7 @@ mod currency;
 mod import_progress;
 mod job_fences;
 pub(crate) mod jobs;
+mod manifests;
 pub(crate) mod plans;
 pub(crate) mod restore_jobs;
 pub(crate) mod restore_progress;

@@ -97,7 +97,7 @@ impl Table {
     }
 }
 
-async fn items(node: &Node, table: &str) -> Content {
+pub(crate) async fn items(node: &Node, table: &str) -> Content {
     content(node, table, &(0..KEYS).map(|n| (format!("k{n}"), String::new())).collect()).await
 }
 

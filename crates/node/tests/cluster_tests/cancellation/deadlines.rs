@@ -120,6 +120,7 @@ async fn many_stalled_copies_cause_few_listings_and_one_finding() {
             bytes: 0,
             at_ms: node.options.clock.now_ms(),
             received_ms: None,
+            may_share: false,
         }));
         // A repetition is refused.
         let _ = answered(async || node.control.region(&run).await).await;

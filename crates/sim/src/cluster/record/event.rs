@@ -242,6 +242,7 @@ events! {
         BackupDeleted
         BackupExpired
         HistoryExpired
+        SharedBackupRestored
         RestoreJobCompleted
         DamageReported
         RegionAdded

@@ -6,6 +6,7 @@ mod on_demand;
 pub mod plan;
 mod restores;
 pub mod retention;
+pub mod sharing;
 
 use crate::cluster::hosts::host::{Host, VAULT};
 use crate::cluster::hosts::object_store::SimStore;

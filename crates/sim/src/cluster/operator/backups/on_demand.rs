@@ -44,16 +44,13 @@ impl Archivist {
     pub(super) async fn cycle_backup(&mut self, acknowledged: &Acknowledged) {
         let receipts = acknowledged.receipts();
         let (backup, arn) = self.create_backup().await;
+        // The operator who restores the history may damage the same objects.
+        self.was_history_damaged = self.damages && backup.is_manifest();
         let wants_copy = self.has_level(3) && self.operator.dice.chance(400);
         let is_copied = wants_copy && self.copy(&backup).await;
         self.expect_receipts(&Source::Backup(backup.clone(), arn.clone()), &receipts).await;
         let world = Arc::clone(&self.world);
-        let is_deleted = || {
-            let state = world.region_state(world.plan.home);
-            state.is_some_and(|state| state.backups().all(|it| it.id != backup.id))
-        };
-        let request = (Operation::DeleteBackup, json!({"BackupArn": arn}));
-        ensure(&self.operator, &mut self.client, request, is_deleted).await;
+        self.delete_backup(&backup, &arn).await;
         if wants_copy && !is_copied {
             // The record stays until no upload of the cancelled copy can be in flight.
             while !self.objects(&world.store, "backups", backup.id.0).is_empty() {
@@ -66,6 +63,16 @@ impl Archivist {
         if is_copied {
             self.expect_receipts(&Source::Copy(backup), &receipts).await;
         }
+    }
+
+    pub(super) async fn delete_backup(&mut self, backup: &BackupRecord, arn: &str) {
+        let world = Arc::clone(&self.world);
+        let is_deleted = || {
+            let state = world.region_state(world.plan.home);
+            state.is_some_and(|state| state.backups().all(|it| it.id != backup.id))
+        };
+        let request = (Operation::DeleteBackup, json!({"BackupArn": arn}));
+        ensure(&self.operator, &mut self.client, request, is_deleted).await;
     }
 
     async fn expect_receipts(&mut self, source: &Source, receipts: &[String]) {

@@ -19,7 +19,7 @@ use meridian_control::region::{BackupKind, BackupRecord};
 use meridian_runtime as rt;
 use meridian_wire::Operation;
 use object_store::path::Path;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,6 +29,8 @@ const AGING: &str = "aging";
 const DELETED: &str = "deleted";
 const KEYS: u64 = 12;
 const HOUR_MS: u64 = 3_600_000;
+/// How far the clocks are ahead when the tables above are done.
+pub(super) const LAST_HOUR: u64 = 37 * 24;
 
 pub async fn run(world: &Arc<World>) {
     if !world.plan.enables(Event::DaysPass) {
@@ -41,32 +43,41 @@ pub async fn run(world: &Arc<World>) {
     ensure(&deleted.operator, &mut deleted.client, request, is_gone).await;
     let system =
         deleted.await_backup(|it| it.kind == BackupKind::System && it.table_name == DELETED).await;
-    let kept = aging.create_backup().await;
-    aging.apply_plan().await;
     aging.split().await;
     let first_day = aging.await_objects("/log/", &[]).await;
 
-    // A base backup is due after a day, and history is kept for an hour longer than it is offered.
+    // Without manifests, a base backup is due after a day. History is kept for an hour longer than it is offered.
     let bases = aging.await_objects("/end", &[]).await;
     aging.set_clocks(25).await;
     aging.write().await;
     aging.await_objects("/end", &bases).await;
-    let (planned, _) = aging.await_backup(|it| is_planned(it) && it.is_in(VAULT)).await;
+    aging.await_rest().await;
+    aging.write().await;
+    let kept = aging.create_backup().await;
+    aging.apply_plan().await;
     aging.await_rest().await;
 
     aging.set_clocks(51).await;
     aging.write().await;
     aging.await_expiry(&first_day).await;
     aging.check_window().await;
+    let (planned, _) = aging.await_backup(|it| is_planned(it) && it.is_in(VAULT)).await;
+    deleted.expect_restorable(system.clone()).await;
+
+    aging.set_clocks(35 * 24 + 1).await;
+    aging.write().await;
     aging.await_removal(&planned).await;
     let left = aging.objects(&world.vault, "backups", planned.id.0);
     if !left.is_empty() {
         world.journal.violation("retention", format!("an expired copy left {left:?}"));
     }
-    deleted.expect_restorable(system.clone()).await;
-
-    aging.set_clocks(35 * 24 + 1).await;
     deleted.await_removal(&system.0).await;
+    aging.await_rest().await;
+
+    // The history no longer needs the objects of the backup that is kept.
+    aging.set_clocks(LAST_HOUR).await;
+    aging.write().await;
+    aging.await_rest().await;
     aging.expect_restorable(kept).await;
     world.journal.count(Event::BackupExpired);
 }
@@ -76,20 +87,29 @@ fn is_planned(backup: &BackupRecord) -> bool {
 }
 
 /// Creates a table with a history.
-async fn begin(world: &Arc<World>, name: &'static str) -> Archivist {
+pub(super) async fn begin(world: &Arc<World>, name: &'static str) -> Archivist {
     create_table(&Session::new(world, name), tables::create(name)).await;
     let mut archivist = Archivist::new(world, name, name).await;
-    let recovery = json!({"PointInTimeRecoveryEnabled": true, "RecoveryPeriodInDays": 1});
-    let body = json!({"TableName": name, "PointInTimeRecoverySpecification": recovery});
-    archivist.insist(Operation::UpdateContinuousBackups, &body).await;
-    archivist.window().await;
+    archivist.set_recovery(true).await;
     archivist.write().await;
     archivist
 }
 
 impl Archivist {
+    pub(super) async fn set_recovery(&mut self, is_enabled: bool) {
+        let recovery = match is_enabled {
+            true => json!({"PointInTimeRecoveryEnabled": true, "RecoveryPeriodInDays": 1}),
+            false => json!({"PointInTimeRecoveryEnabled": false}),
+        };
+        let body = json!({"TableName": self.table, "PointInTimeRecoverySpecification": recovery});
+        self.insist(Operation::UpdateContinuousBackups, &body).await;
+        if is_enabled {
+            self.window().await;
+        }
+    }
+
     /// Writes every key, and then deletes one, so that each partition with a history has new changes.
-    async fn write(&mut self) {
+    pub(super) async fn write(&mut self) {
         for key in 0..KEYS {
             let item = tables::item(&format!("{}{key}", self.table), self.world.next_number());
             self.insist(Operation::PutItem, &json!({"TableName": self.table, "Item": item})).await;
@@ -113,7 +133,7 @@ impl Archivist {
     }
 
     /// May split a partition, whose objects then have no leader that would expire them.
-    async fn split(&mut self) {
+    pub(super) async fn split(&mut self) {
         let table = self.world.table(self.world.plan.home, self.table);
         let partition = table.and_then(|table| self.operator.dice.pick(&table.partitions));
         if let Some(partition) = partition.filter(|_| self.operator.dice.chance(500)) {
@@ -123,7 +143,7 @@ impl Archivist {
     }
 
     /// Sets all clocks to this many hours after the true time, and may add a fault.
-    async fn set_clocks(&mut self, hours: u64) {
+    pub(super) async fn set_clocks(&mut self, hours: u64) {
         let (world, dice) = (Arc::clone(&self.world), &mut self.operator.dice);
         world.journal.note(format_args!("all clocks are {hours} hours ahead"));
         for host in world.hosts() {
@@ -192,9 +212,12 @@ impl Archivist {
         self.export_since(earliest + HOUR_MS).await;
     }
 
-    async fn expect_restorable(&mut self, (backup, arn): (BackupRecord, String)) {
+    pub(super) async fn expect_restorable(
+        &mut self,
+        (backup, arn): (BackupRecord, String),
+    ) -> Option<Vec<Value>> {
         let name = format!("restored{}", self.world.next_number());
         self.request_restore(&Source::Backup(backup, arn), &name).await;
-        self.check_table(&name, false).await;
+        self.check_table(&name, false).await
     }
 }

@@ -1,0 +1,90 @@
+//! Expires the histories that no archiver maintains, once a day, on the leader of the region group.
+//!
+//! Tested by `cluster_tests/backup/manifests.rs` and the simulation's property `retention`.
+
+use super::collection::{Scope, Users, collect};
+use crate::archive::Archive;
+use crate::archiving::maintenance::DAY_MS;
+use async_trait::async_trait;
+use meridian_archive::Subject;
+use meridian_base::TableId;
+use meridian_control::feature_level::Feature;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::RegionTask;
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay of a leader's first pass, and of the pass after one that failed.
+const RETRY_MS: u64 = 3600 * 1000;
+
+pub struct Expirer {
+    node: Arc<Archive>,
+    due_ms: u64,
+}
+
+impl Expirer {
+    pub fn new(node: Arc<Archive>) -> Self {
+        Expirer { due_ms: node.options.clock.now_ms() + RETRY_MS, node }
+    }
+
+    /// Returns the last error; one table that fails does not delay the others.
+    async fn expire_all(&self) -> Result<(), String> {
+        let Some(owner) = self.node.own_archive() else { return Ok(()) };
+        let mut outcome = Ok(());
+        for subject in
+            self.node.archived_subjects(&owner).await.map_err(|error| error.to_string())?
+        {
+            if let Subject::Table(table) = subject
+                && subject != Subject::REGION
+            {
+                outcome = collect_table(&self.node, table, Scope::Unarchived).await.and(outcome);
+            }
+        }
+        outcome
+    }
+}
+
+/// Deletes what nothing needs of a table of this region.
+pub(super) async fn collect_table(
+    node: &Archive,
+    table: TableId,
+    scope: Scope,
+) -> Result<(), String> {
+    let Some(objects) = node.objects_of(Subject::Table(table)) else { return Ok(()) };
+    let state = node.region_as_of_now().await.ok_or("cannot confirm the region's state")?;
+    if !node.trusts_clock() {
+        return Err("this node's clock disagrees with those of its peers".to_owned());
+    }
+    let users = Users::of(&state, table, node.options.clock.now_ms());
+    match collect(&objects, &users, scope).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(format!("a backup of table {table} is choosing its objects")),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+#[async_trait]
+impl RegionTask for Expirer {
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+        if !self.node.is_kept() {
+            return Ok(None);
+        }
+        let now_ms = self.node.options.clock.now_ms();
+        // The clock may have been set back.
+        self.due_ms = self.due_ms.min(now_ms + DAY_MS);
+        if now_ms >= self.due_ms
+            && self.node.trusts_clock()
+            && self.node.feature_level().allows(Feature::Manifests)
+        {
+            self.due_ms = now_ms + RETRY_MS;
+            self.expire_all().await?;
+            self.due_ms = now_ms + DAY_MS;
+        }
+        Ok(Some(POLL_INTERVAL))
+    }
+}

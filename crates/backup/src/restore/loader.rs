@@ -1,0 +1,175 @@
+//! Loads the items of a restored partition from the archive into this node's engine, before its replica is opened.
+//!
+//! # Invariants
+//!
+//! - An attempt that is interrupted starts the partition again. Partitions that are complete are kept.
+//! - Threads of low priority read the items and build the files. They write no batch, which would hold the engine's lock.
+//!
+//! Tested by `cluster_tests/backup/bulk_loads.rs`.
+
+use crate::archive::Archive;
+use crate::objects::{ObjectError, Objects};
+use crate::restore::partition::{Attempts, Interrupted, PartitionRestore};
+use crate::restore::rate_limit::RateLimit;
+use crate::restore::reading::PartitionReader;
+use meridian_archive::{ArchivedItem, KeyHistory, Part};
+use meridian_partition::{BulkLoad, PartitionError};
+use meridian_replica::partitions::load_request::{LoadRequest, Loader};
+use meridian_replica::refused::Refused;
+use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
+use meridian_runtime::long_work::Priority;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The interval of checks while the disk is short of space.
+const DISK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The next items, or none after the last.
+type Batch = Result<Option<Vec<ArchivedItem>>, ObjectError>;
+
+pub fn of(archive: &Arc<Archive>) -> Loader {
+    let archive = Arc::clone(archive);
+    Box::new(move |request| Box::pin(run(Arc::clone(&archive), request)))
+}
+
+async fn run(node: Arc<Archive>, LoadRequest { spec, guard }: LoadRequest) -> Option<BulkLoad> {
+    let report = node.tasks.begin("restore", format!("partition {}", spec.partition));
+    let load = {
+        let state = node.control.region_state();
+        let (table, record) =
+            (state.table_by_id(spec.table)?, state.partitions().get(&spec.partition)?);
+        let replicas = record.replicas.voters.len().max(1) as u64;
+        let rate_limit = node.rate_limit.as_ref().map(|it| it.shared_by(replicas));
+        Load {
+            restore: PartitionRestore::new(
+                Arc::clone(&node),
+                spec,
+                table.restore.as_ref()?.source.clone(),
+            ),
+            created_ms: table.created_ms,
+            replicas,
+            rate_limit: rate_limit.map(Arc::new),
+            objects: OnceLock::new(),
+            guard,
+        }
+    };
+    let mut attempts = Attempts::new(report);
+    loop {
+        match attempts.retries.attempt(load.attempt()).await {
+            Ok(loaded) => return Some(loaded),
+            Err(why) => {
+                // The source may be gone, and a leader can send a snapshot.
+                load.restore.pending_in(&node.control.region_state())?;
+                attempts.back_off(&load.restore, why).await;
+            }
+        }
+    }
+}
+
+struct Load {
+    restore: PartitionRestore,
+    created_ms: u64,
+    /// Each counts its share of the bytes.
+    replicas: u64,
+    rate_limit: Option<Arc<RateLimit>>,
+    /// They remember the damaged chunks, which later attempts avoid.
+    objects: OnceLock<Arc<Objects>>,
+    guard: Arc<dyn Send + Sync>,
+}
+
+impl Load {
+    async fn attempt(&self) -> Result<BulkLoad, Interrupted> {
+        let (restore, turns) = (&self.restore, &self.restore.node.load_turns);
+        let objects = restore.node.unheld_objects_of_source(&restore.source);
+        let objects = objects.ok_or(Interrupted::Unconfigured)?.held_to(self.rate_limit.clone());
+        let objects = self.objects.get_or_init(|| Arc::new(objects));
+        // First, so that the progress of the table counts the partitions that wait.
+        let sizing = turns.sizing.acquire().await;
+        let parts = restore.parts(objects).await?;
+        drop(sizing);
+        let loading = async {
+            let _turn = turns.loading.acquire().await;
+            self.fill(Arc::clone(objects), parts).await
+        };
+        let load = tokio::select! {
+            biased;
+            load = loading => load?,
+            never = restore.keep_reporting() => match never {},
+        };
+        restore.report_progress().await;
+        Ok(load)
+    }
+
+    async fn fill(&self, objects: Arc<Objects>, parts: Vec<Part>) -> Result<BulkLoad, Interrupted> {
+        let (node, at_ms) = (&self.restore.node, self.restore.source.at_ms);
+        let (sender, mut batches) = mpsc::channel(1);
+        let _reader = Task::start_background(async move {
+            let end = read(&objects, &parts, at_ms, &sender).await;
+            let _ = sender.send(end.map(|()| None)).await;
+        });
+        let (engine, spec) = (Arc::clone(&node.engine), self.restore.spec.clone());
+        let created_ms = self.created_ms;
+        let begin = move || BulkLoad::begin(&engine, spec, created_ms);
+        let mut load = self.blocking(Priority::Normal, begin).await?;
+        while let Some(items) = batches.recv().await.ok_or(Refused::Retry)?? {
+            let (count, bytes) = (items.len(), items.iter().map(ArchivedItem::bytes).sum());
+            self.await_turn(bytes).await;
+            let push = move || {
+                items.iter().try_for_each(|it| load.push(&it.key, &it.image, it.version))?;
+                Ok(load)
+            };
+            load = self.blocking(Priority::Low, push).await?;
+            let (entries, engine) = (load.take_entries(), Arc::clone(&node.engine));
+            if !entries.is_empty() {
+                self.blocking(Priority::Normal, move || Ok(engine.write(entries)?)).await?;
+            }
+            metrics::counter!("meridian_restored_bytes_total").increment(bytes / self.replicas);
+            self.restore.count(count, bytes);
+        }
+        Ok(load)
+    }
+
+    async fn await_turn(&self, bytes: u64) {
+        let node = &self.restore.node;
+        if let Some(rate_limit) = &self.rate_limit {
+            rate_limit.write(bytes).await;
+        }
+        while node.disk_space.is_short() {
+            rt::sleep(DISK_INTERVAL).await;
+        }
+        drop(node.hosting.admission.background(self.restore.spec.table).await);
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl FnOnce() -> Result<T, PartitionError> + Send + 'static,
+    ) -> Result<T, PartitionError> {
+        let guard = Arc::clone(&self.guard);
+        let guarded = move || {
+            let _guard = guard;
+            work()
+        };
+        rt::blocking_at(priority, guarded).await
+    }
+}
+
+async fn read(
+    objects: &Objects,
+    parts: &[Part],
+    at_ms: u64,
+    batches: &mpsc::Sender<Batch>,
+) -> Result<(), ObjectError> {
+    for part in parts {
+        let mut reader = PartitionReader::at(objects, part, at_ms).await?;
+        while let Some(keys) = reader.next_batch().await? {
+            let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
+            if batches.send(Ok(Some(items))).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}

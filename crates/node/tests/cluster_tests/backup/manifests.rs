@@ -1,0 +1,189 @@
+//! Backups that share the objects of their table's archive.
+
+use crate::cluster_tests::backup::archive::{Content, latest_ms, objects_of, turn_off};
+use crate::cluster_tests::backup::backups::{begin_backup, is_available, restore};
+use crate::cluster_tests::backup::catalogue::{from, restored};
+use crate::cluster_tests::backup::splits::items;
+use crate::cluster_tests::backup::vaults::{back_up, backups, copies, fill, request_copy};
+use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
+use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::{change, eventually, put, set_recovery};
+use crate::cluster_tests::splits::split;
+use meridian_admin::backend::{ArchivedSource, RestoreKind};
+use meridian_api::backend::Backend;
+use meridian_archive::MasterKey;
+use meridian_backup::archive::{ArchiveOptions, Vault};
+use meridian_backup::archiving::maintenance::expire;
+use meridian_backup::plans::protection;
+use meridian_base::BackupId;
+use meridian_control::region::BackupRecord;
+use meridian_node::Node;
+use meridian_storage::EngineKind;
+use object_store::ObjectStoreExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+/// A region whose table `t` has items and a verified history, and its archive.
+async fn start(scrub_interval: Duration) -> (Region, Arc<FaultyStore>, Content) {
+    let store = Arc::new(FaultyStore::new());
+    let defaults = ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]));
+    let archive =
+        ArchiveOptions { check_every: Duration::from_millis(200), scrub_interval, ..defaults };
+    let key = Arc::new(MasterKey::new([99; 32]).into());
+    let vault = Vault { store: Arc::new(FaultyStore::new()), key, storage_class: None };
+    let vaults = [("far".to_owned(), vault)].into();
+    let region = Region::found_with_vaults(EngineKind::Memory, 7, archive, vaults).await;
+    let written = fill(region.node(1)).await;
+    (region, store, written)
+}
+
+async fn enable_recovery(node: &Node, days: u32) {
+    set_recovery(node, Some(days)).await;
+    eventually("the archive has begun", async || latest_ms(node).await > 0).await;
+}
+
+fn record(node: &Node, id: BackupId) -> BackupRecord {
+    node.backups().into_iter().find(|backup| backup.id == id).unwrap()
+}
+
+async fn write(node: &Node, written: &mut Content, value: &str) {
+    for (key, stored) in written {
+        put(node, key, value).await;
+        value.clone_into(stored);
+    }
+}
+
+async fn remove(node: &Node, backup: BackupId) {
+    let is_gone = || !node.control.region_state().all_backups().contains_key(&backup);
+    change(async || node.delete_backup(backup).await, is_gone).await;
+    eventually("the backup is removed", async || is_gone()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
+    let (region, store, mut written) = start(Duration::MAX).await;
+    let node = region.node(1);
+    enable_recovery(node, 1).await;
+    write(node, &mut written, "before the split").await;
+    // The children get no base backup, so they continue their parent.
+    store.set(Fault::Rejects("/end"));
+    split(node, node.table("t").unwrap().partitions[0]).await;
+    write(node, &mut written, "in the backup").await;
+    let (backup, expected) = (begin_backup(node, "shared").await, written.clone());
+    eventually("it has its time", async || record(node, backup).moment_ms().is_some()).await;
+    region.pass(1_000).await;
+    write(node, &mut written, "too late").await;
+    split(node, node.table("t").unwrap().partitions[2]).await;
+    assert!(!is_available(node, backup).await);
+    store.set(Fault::None);
+    eventually("the backup is available", async || is_available(node, backup).await).await;
+    assert!(record(node, backup).is_manifest());
+    assert_eq!(store.names("/backups/").await.len(), 2, "a manifest and its key");
+
+    request_copy(node, backup).await;
+    eventually("it is copied", async || copies(node).await == [backup.0]).await;
+    turn_off(&region).await;
+    region.pass(2 * DAY_MS).await;
+    eventually("the history has expired", async || store.names("/meta/").await.is_empty()).await;
+    restore(node, "from-the-archive", backup).await;
+    assert_eq!(items(node, "from-the-archive").await, expected);
+
+    let prefix = format!("{}/", objects_of(node).prefix());
+    remove(node, backup).await;
+    assert_eq!(store.names(&prefix).await, []);
+    let copy = ArchivedSource {
+        is_backup: true,
+        vault: Some("far".into()),
+        ..from(&backup.0.to_string())
+    };
+    restored(node, copy, "from-the-vault", None, RestoreKind::Usual).await;
+    assert_eq!(items(node, "from-the-vault").await, expected);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_names_its_backups_and_later_ones_avoid_it() {
+    let (region, store, mut written) = start(Duration::from_secs(1)).await;
+    let node = region.node(1);
+    enable_recovery(node, 1).await;
+    let intact = back_up(node, "intact").await;
+    write(node, &mut written, "new").await;
+    let affected = [back_up(node, "one").await, back_up(node, "two").await].map(|id| id.0);
+    let segment = store.names("/log/").await.remove(0);
+    store.damage(&segment).await;
+    let damaged =
+        || Vec::from_iter(protection::list(node).into_iter().flat_map(|it| it.damaged_backups));
+    eventually("the scrub finds it", async || damaged() == affected).await;
+    assert!(backups(node).await.iter().all(|it| {
+        it.damage.as_ref().map_or(it.number == intact.0, |error| error.contains(segment.as_ref()))
+    }));
+
+    let is_repaired = async || !node.table("t").unwrap().awaits_archive_repair();
+    eventually("the partition has a new base backup", is_repaired).await;
+    let later = back_up(node, "later").await;
+    assert!(record(node, later).is_manifest());
+    restore(node, "later", later).await;
+    assert_eq!(items(node, "later").await, written);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_is_a_full_one_if_recovery_is_disabled_before_it_is_verified() {
+    let (region, store, written) = start(Duration::MAX).await;
+    let node = region.node(1);
+    store.set(Fault::Rejects("/tables/"));
+    set_recovery(node, Some(1)).await;
+    let backup = begin_backup(node, "b").await;
+    assert!(record(node, backup).is_manifest());
+    store.set(Fault::Rejects("/watermark"));
+    set_recovery(node, None).await;
+    eventually("it copies the table", async || !record(node, backup).is_manifest()).await;
+    store.set(Fault::None);
+    eventually("the backup is available", async || is_available(node, backup).await).await;
+    restore(node, "restored", backup).await;
+    assert_eq!(items(node, "restored").await, written);
+    region.stop().await;
+}
+
+async fn stored_bytes(store: &FaultyStore, part: &str) -> u64 {
+    let mut bytes = 0;
+    for name in store.names(part).await {
+        bytes += store.head(&name).await.unwrap().size;
+    }
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_month_of_daily_backups_takes_less_than_three_times_the_table() {
+    let (region, store, _) = start(Duration::MAX).await;
+    let node = region.node(1);
+    // Random digits, which do not compress.
+    let value =
+        || String::from_iter((0..1_000).map(|_| format!("{:016x}", meridian_runtime::random())));
+    for n in 0..100 {
+        put(node, &format!("k{n}"), &value()).await;
+    }
+    enable_recovery(node, 7).await;
+    let (first, expected) = (back_up(node, "first").await, items(node, "t").await);
+    let table_bytes = stored_bytes(&store, "/base/").await;
+    for day in 1..=30 {
+        region.pass(DAY_MS).await;
+        put(node, &format!("k{day}"), &value()).await;
+        let backup = back_up(node, &format!("day-{day}")).await;
+        assert!(record(node, backup).is_manifest(), "day {day}");
+    }
+    let objects = objects_of(node);
+    for partition in &node.table("t").unwrap().partitions {
+        expire(&objects, *partition, node.now_ms() - 7 * DAY_MS).await.unwrap();
+    }
+    // This includes the window.
+    let bytes =
+        stored_bytes(&store, &objects.prefix()).await + stored_bytes(&store, "/backups/").await;
+    println!("{bytes} bytes for a table of {table_bytes}");
+    assert!(bytes <= 3 * table_bytes, "{bytes} bytes for a table of {table_bytes}");
+    restore(node, "first", first).await;
+    assert_eq!(items(node, "first").await, expected);
+    region.stop().await;
+}
