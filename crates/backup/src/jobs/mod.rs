@@ -220,6 +220,26 @@ impl Archive {
         }
     }
 
+    /// Drops `work` as soon as `check` fails for a state of the region.
+    async fn interruptible<T, R>(
+        &self,
+        check: impl Fn(&RegionState) -> Result<R, Stop>,
+        work: impl Future<Output = Result<T, Stop>>,
+    ) -> Result<T, Stop> {
+        let mut states = self.control.watch_region();
+        let interrupted = async move {
+            loop {
+                check(&states.borrow_and_update())?;
+                states.changed().await.map_err(Stop::again)?;
+            }
+        };
+        tokio::select! {
+            biased;
+            stop = interrupted => stop,
+            result = work => result,
+        }
+    }
+
     fn next_job(&self) -> JobId {
         let random = u32::try_from(rt::random() >> 32).unwrap_or_default();
         JobId { at_ms: self.options.clock.now_ms(), random }

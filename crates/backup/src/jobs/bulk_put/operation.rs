@@ -70,18 +70,7 @@ impl Operation {
         &self,
         work: impl Future<Output = Result<T, Stop>>,
     ) -> Result<T, Stop> {
-        let mut states = self.node.control.watch_region();
-        let interrupted = async {
-            loop {
-                self.target(&states.borrow_and_update())?;
-                states.changed().await.map_err(Stop::again)?;
-            }
-        };
-        tokio::select! {
-            biased;
-            stop = interrupted => stop,
-            result = work => result,
-        }
+        self.node.interruptible(|state| self.target(state), work).await
     }
 
     /// Does not return if another node has taken over.

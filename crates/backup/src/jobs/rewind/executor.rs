@@ -245,18 +245,7 @@ impl Executor {
         &self,
         work: impl Future<Output = Result<T, Stop>>,
     ) -> Result<T, Stop> {
-        let mut states = self.node.control.watch_region();
-        let interrupted = async {
-            loop {
-                self.target(&states.borrow_and_update()).map_err(Stop::Failed)?;
-                states.changed().await.map_err(Stop::again)?;
-            }
-        };
-        tokio::select! {
-            biased;
-            stop = interrupted => stop,
-            result = work => result,
-        }
+        self.node.interruptible(|state| self.target(state).map_err(Stop::Failed), work).await
     }
 
     async fn checkpoint(&self, progress: RewindProgress) {
