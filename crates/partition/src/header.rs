@@ -105,6 +105,8 @@ pub struct Header {
     pub conflicts: u64,
     /// How many stranded writes were recorded.
     pub stranded: u64,
+    /// How many missed writes were recorded.
+    pub missed: u64,
     /// How many items the partition holds.
     pub items: u64,
     /// Their size as DynamoDB counts it, bytes.
@@ -161,6 +163,8 @@ const HEADER_FORMAT: u8 = 1;
 const HEADER_FORMAT_TIMED: u8 = 2;
 /// With what the local indexes hold behind it; written only where they hold something.
 const HEADER_FORMAT_LOCAL: u8 = 3;
+/// With the count of missed writes after that; written only if there are some.
+const HEADER_FORMAT_MISSED: u8 = 4;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -187,26 +191,38 @@ impl Header {
         ] {
             put_var(&mut body, part);
         }
-        let has_local = self.local != <[Held; LOCAL_INDEXES_MAX]>::default();
-        if self.committed_ms == 0 && !has_local {
-            return checked(HEADER_FORMAT, body);
+        let format = self.oldest_format();
+        if format >= HEADER_FORMAT_TIMED {
+            put_var(&mut body, self.committed_ms);
         }
-        put_var(&mut body, self.committed_ms);
-        if !has_local {
-            return checked(HEADER_FORMAT_TIMED, body);
+        if format >= HEADER_FORMAT_LOCAL {
+            for held in &self.local {
+                put_var(&mut body, held.entries);
+                put_var(&mut body, held.bytes);
+            }
         }
-        for held in &self.local {
-            put_var(&mut body, held.entries);
-            put_var(&mut body, held.bytes);
+        if format >= HEADER_FORMAT_MISSED {
+            put_var(&mut body, self.missed);
         }
-        checked(HEADER_FORMAT_LOCAL, body)
+        checked(format, body)
+    }
+
+    fn oldest_format(&self) -> u8 {
+        if self.missed > 0 {
+            HEADER_FORMAT_MISSED
+        } else if self.local != <[Held; LOCAL_INDEXES_MAX]>::default() {
+            HEADER_FORMAT_LOCAL
+        } else if self.committed_ms > 0 {
+            HEADER_FORMAT_TIMED
+        } else {
+            HEADER_FORMAT
+        }
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let format = match bytes.first() {
-            Some(&HEADER_FORMAT_TIMED) => HEADER_FORMAT_TIMED,
-            Some(&HEADER_FORMAT_LOCAL) => HEADER_FORMAT_LOCAL,
+        let format = match bytes.first().copied() {
+            Some(format @ HEADER_FORMAT_TIMED..=HEADER_FORMAT_MISSED) => format,
             Some(_) | None => HEADER_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -228,11 +244,15 @@ impl Header {
             item_bytes: reader.var()?,
             committed_ms: if format == HEADER_FORMAT { 0 } else { reader.var()? },
             local: Default::default(),
+            missed: 0,
         };
-        if format == HEADER_FORMAT_LOCAL {
+        if format >= HEADER_FORMAT_LOCAL {
             for held in &mut header.local {
                 *held = Held { entries: reader.var()?, bytes: reader.var()? };
             }
+        }
+        if format >= HEADER_FORMAT_MISSED {
+            header.missed = reader.var()?;
         }
         reader.end()?;
         Ok(header)

@@ -21,6 +21,7 @@ use std::ops::Bound;
 const ITEM: u8 = 0x01;
 const TOMBSTONE: u8 = 0x02;
 const LOCAL_INDEX: u8 = 0x03;
+const MISSED: u8 = 0x09;
 const TOKEN_RECORD: u8 = 0x0a;
 const TOKEN_LOG: u8 = 0x0b;
 const TOKEN: u8 = 0x0c;
@@ -117,6 +118,10 @@ pub fn conflict_key(partition: PartitionId, number: u64) -> Vec<u8> {
 /// Where a stranded record stands.
 pub fn stranded_key(partition: PartitionId, number: u64) -> Vec<u8> {
     key(STRANDED, partition.0, &number.to_be_bytes())
+}
+
+pub fn missed_key(partition: PartitionId, number: u64) -> Vec<u8> {
+    key(MISSED, partition.0, &number.to_be_bytes())
 }
 
 /// Where a parked change stands: in order of version, so that the first is due first.
@@ -284,6 +289,10 @@ pub fn stranded(partition: PartitionId) -> Range {
     Range::prefix(&key(STRANDED, partition.0, &[]))
 }
 
+pub fn missed(partition: PartitionId) -> Range {
+    Range::prefix(&key(MISSED, partition.0, &[]))
+}
+
 pub fn parked(partition: PartitionId) -> Range {
     Range::prefix(&key(PARKED, partition.0, &[]))
 }
@@ -330,8 +339,9 @@ pub fn ranges(spec: &PartitionSpec) -> Vec<Range> {
 }
 
 /// What stands by a partition and not by its table, header last.
-pub fn own_ranges(partition: PartitionId) -> [Range; 13] {
+pub fn own_ranges(partition: PartitionId) -> [Range; 14] {
     [
+        MISSED,
         TOKEN_RECORD,
         TOKEN_LOG,
         TOKEN,
@@ -351,7 +361,7 @@ pub fn own_ranges(partition: PartitionId) -> [Range; 13] {
 
 /// Whether a key of a partition is among its [`own_ranges`].
 pub(crate) fn is_own(engine_key: &[u8]) -> bool {
-    matches!(engine_key.first(), Some(TOKEN_RECORD..=HEADER))
+    matches!(engine_key.first(), Some(MISSED..=HEADER))
 }
 
 /// True when `engine_key` belongs to the partition.
@@ -366,7 +376,7 @@ pub(crate) fn owns(spec: &PartitionSpec, engine_key: &[u8]) -> bool {
             rest.starts_with(&spec.table.0.to_be_bytes())
                 && spec.range.contains(entry_of(engine_key))
         }
-        TOKEN_RECORD..=HEADER | DISOWNED => rest.starts_with(&spec.partition.0.to_be_bytes()),
+        MISSED..=HEADER | DISOWNED => rest.starts_with(&spec.partition.0.to_be_bytes()),
         _ => false,
     }
 }

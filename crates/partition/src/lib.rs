@@ -59,7 +59,7 @@ pub use logs::changes::{
     read_changes,
 };
 pub use logs::idempotency_tokens::{TokenPage, read_token_log};
-pub use record::{ChangeRecord, ConflictRecord, StrandedOutcome, StrandedRecord};
+pub use record::{ChangeRecord, ConflictRecord, MissedWrite, StrandedOutcome, StrandedRecord};
 pub use replica::{ApplyOutcome, BulkLoad, Entry, PartitionReplica, Payload};
 pub use request::{
     Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,

@@ -529,6 +529,10 @@ fn found(
             let found = findings::stranded(view.as_ref(), spec, from, FINDINGS_MAX)?;
             found.into_iter().map(|(number, record)| (number, record.encode())).collect()
         }
+        Findings::Missed => {
+            let found = findings::missed(view.as_ref(), spec, from, FINDINGS_MAX)?;
+            found.into_iter().map(|(number, record)| (number, record.encode())).collect()
+        }
     };
     let is_full = records.len() == FINDINGS_MAX;
     let next = records.last().filter(|_| is_full).map(|(number, _)| number.saturating_add(1));

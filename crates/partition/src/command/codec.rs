@@ -9,7 +9,9 @@
 
 use super::{Batch, Command, ItemMutation, Mutation, Note};
 use crate::consumer_view::{put_reader, read_reader};
-use crate::record::{ConflictRecord, ItemState, ParkedChange, StrandedRecord, read_flag};
+use crate::record::{
+    ConflictRecord, ItemState, MissedWrite, ParkedChange, StrandedRecord, read_flag,
+};
 use crate::split::SealMutation;
 use crate::split::counts::Counts;
 use crate::transact::codec::{put_id, read_id};
@@ -62,6 +64,7 @@ const JOB_FENCE: u8 = 27;
 const KEEP_TOMBSTONES: u8 = 28;
 const ACKNOWLEDGED: u8 = 29;
 const REMOVE_SOURCES: u8 = 30;
+const MISSED: u8 = 31;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -165,6 +168,10 @@ impl Mutation {
                 out.push(STRANDED);
                 record.put(out);
             }
+            Mutation::Missed(record) => {
+                out.push(MISSED);
+                record.put(out);
+            }
             Mutation::Park(parked) => {
                 out.push(PARK);
                 out.push(u8::from(parked.late));
@@ -231,6 +238,7 @@ impl Mutation {
             },
             CONFLICT => Mutation::Conflict(ConflictRecord::read(reader)?),
             STRANDED => Mutation::Stranded(StrandedRecord::read(reader)?),
+            MISSED => Mutation::Missed(MissedWrite::read(reader)?),
             PARK => {
                 let late = read_flag(reader)?;
                 Mutation::Park(ParkedChange { change: Change::decode(reader)?, late })

@@ -16,7 +16,7 @@ mod codec;
 pub(crate) mod tests;
 
 use crate::header::Consumer;
-use crate::record::{ConflictRecord, Image, ItemState, ParkedChange, StrandedRecord};
+use crate::record::{ConflictRecord, Image, ItemState, MissedWrite, ParkedChange, StrandedRecord};
 use crate::split::SealMutation;
 use crate::transact::{Decision, Intent, TokenRecord, TransactId};
 use meridian_base::{
@@ -68,6 +68,8 @@ pub enum Mutation {
     Conflict(ConflictRecord),
     /// Records what became of a stranded write.
     Stranded(StrandedRecord),
+    /// Records a write that the change log lacks. Requires feature level 4.
+    Missed(MissedWrite),
     /// Keeps a replicated change from the future.
     Park(ParkedChange),
     /// Removes a parked change that was applied.

@@ -77,6 +77,13 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
             kept: version(n + 1),
             found_ms: n,
         }),
+        Mutation::Missed(MissedWrite {
+            key: key.clone(),
+            version: version(n),
+            kept: version(n + 1),
+            ends_gap: true,
+            found_ms: n,
+        }),
         Mutation::Park(ParkedChange { change: change(n), late: true }),
         Mutation::Unpark { version: version(n), key: key.clone() },
         Mutation::Note(Note::Cursor { reader: Consumer::Region(3), position: Position(n) }),
@@ -199,6 +206,7 @@ fn the_first_format_is_still_read() {
             mutation,
             Mutation::Note(Note::Indexed { .. } | Note::ResendLimit(_))
                 | Mutation::Note(Note::Acknowledged { .. } | Note::RemoveSources { .. })
+                | Mutation::Missed(_)
                 | Mutation::Expiry { .. }
                 | Mutation::Intent { .. }
                 | Mutation::Decision { .. }

@@ -120,6 +120,7 @@ pub struct Evaluator {
     ttl: Option<String>,
     version_limit: Option<Hlc>,
     reserves_versions: bool,
+    records_missed_writes: bool,
     incarnation: Incarnation,
     /// The sequence of the open drain.
     sequence: Sequence,
@@ -173,6 +174,7 @@ impl Evaluator {
             ttl: None,
             version_limit: None,
             reserves_versions: false,
+            records_missed_writes: false,
             spec,
             incarnation: Incarnation(0),
             sequence: Sequence(1),
@@ -221,6 +223,11 @@ impl Evaluator {
     /// Lets transactions on a global table reserve their versions at the prepare, which needs feature level 3.
     pub fn set_reserves_versions(&mut self, reserves: bool) {
         self.reserves_versions = reserves;
+    }
+
+    /// Lets an archived partition record the writes that its change log lacks, which needs feature level 4.
+    pub fn set_records_missed_writes(&mut self, records: bool) {
+        self.records_missed_writes = records;
     }
 
     fn is_over_limit(&self, now_ms: u64) -> bool {

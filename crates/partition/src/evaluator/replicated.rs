@@ -7,21 +7,25 @@
 //!   again adds nothing.
 //! - A change with a future timestamp is committed before it is acknowledged, and applied when it
 //!   is due.
+//! - In an archived partition, a write that is delivered or named by a change is in the change log, or a
+//!   [`MissedWrite`] stands for it.
 //!
-//! Tested by `evaluator/tests/replicated.rs`.
+//! Tested by `evaluator/tests/replicated.rs` and `evaluator/tests/missed.rs`.
 
 use super::{Evaluated, Evaluator};
 use crate::PartitionError;
 use crate::command::{ItemMutation, Mutation};
 use crate::generations::Link;
+use crate::header::Consumer;
 use crate::layout;
 use crate::record::{
-    ConflictRecord, Image, ItemState, ParkedChange, StrandedOutcome, StrandedRecord, item_of,
+    ConflictRecord, Image, ItemState, MissedWrite, ParkedChange, StrandedOutcome, StrandedRecord,
+    item_of,
 };
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::merge::{Merge, MergeOutcome, joined_base, merge};
-use meridian_base::{Cause, Change, Received, Sequence};
+use meridian_base::{Cause, Change, Position, Received, Sequence};
 use meridian_model::item_bytes;
 
 /// Parked changes of a partition above which more are not taken, so that the sender waits.
@@ -188,6 +192,12 @@ impl Evaluator {
         let base = joined_base(side, change.side());
         let stranded = late.then(|| stranded_outcome(verdict));
         let mut sequence = None;
+        if self.records_missed_writes && self.marks.cursors.contains_key(&Consumer::Archive) {
+            for record in missed_writes(&change, stored.as_ref(), now_ms) {
+                let bytes = record.key.len();
+                sequence = Some(self.push(Mutation::Missed(record), bytes));
+            }
+        }
         if let Some(stored) = &stored
             && (verdict.conflict || matches!(verdict.outcome, MergeOutcome::Diverged { .. }))
         {
@@ -252,6 +262,23 @@ impl Evaluator {
             overtakes: None,
         }
     }
+}
+
+/// The writes in a change's causal context that have not arrived, and the change itself if it is stale.
+fn missed_writes(change: &Change, stored: Option<&ItemState>, found_ms: u64) -> Vec<MissedWrite> {
+    let kept = stored.map_or(change.version, |state| state.version.max(change.version));
+    let record = |version, ends_gap| MissedWrite {
+        key: change.key.clone(),
+        version,
+        kept,
+        ends_gap,
+        found_ms,
+    };
+    // A copy of an item stands for its whole history.
+    let is_copy = change.origin.position == Position(0);
+    let unseen = change.base.iter().filter(|it| !stored.is_some_and(|state| state.side().saw(*it)));
+    let stale = (change.version < kept).then(|| record(change.version, false));
+    unseen.map(|version| record(version, is_copy)).chain(stale).collect()
 }
 
 fn outcome_of(verdict: Merge) -> Outcome {

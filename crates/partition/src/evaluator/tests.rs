@@ -13,6 +13,7 @@ use meridian_model::item_bytes;
 
 mod commits;
 mod expiry;
+mod missed;
 mod model;
 mod replicated;
 mod version_limit;

@@ -3,10 +3,11 @@
 //! # Invariants
 //!
 //! - Records are returned in position order without gaps.
-//! - Coalescing keeps for each item its newest image and, of the changes it replaces, the oldest
-//!   base. It never joins changes between which the region had seen a foreign write of the item, so
-//!   the receiver finds exactly the conflicts that it would have found in the changes one by one.
-//! - The first change is never coalesced. Its late arrival tells a rewind that earlier states may be hidden.
+//! - Coalescing keeps for each item its newest image. It never joins changes between which the region had seen a
+//!   foreign write of the item, so the receiver finds exactly the conflicts that it would have found in the changes one
+//!   by one.
+//! - Coalescing joins only writes of one second, and the result's base names the last one that it replaces. The receiver
+//!   can thus tell which states it has missed.
 //!
 //! Tested by `changes/tests.rs`.
 
@@ -15,7 +16,7 @@ mod tests;
 
 use crate::PartitionError;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{ChangeRecord, ParkedChange, Tombstone, decode_item_record};
+use crate::record::{ChangeRecord, ParkedChange, Tombstone, decode_item_record, second_of};
 use meridian_base::{Cause, Change, Incarnation, Origin, PartitionId, Position};
 use meridian_storage::{Control, Engine, Range, View};
 use std::collections::BTreeMap;
@@ -109,22 +110,21 @@ fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
     let mut newest: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for mut change in changes {
         if let Some(at) = newest.insert(change.key.clone(), kept.len())
-            && at > 0
             && let Some(slot) = kept.get_mut(at)
-            && slot.as_ref().is_some_and(|older| second_of(older) == second_of(&change))
+            && slot.as_ref().is_some_and(|older| are_of_one_second(older, &change))
             && slot.as_ref().is_some_and(|older| nothing_foreign_between(older, &change))
             && let Some(older) = slot.take()
         {
-            change.base = older.base;
+            change.base.merge(&older.base);
+            change.base.observe(older.version);
         }
         kept.push(Some(change));
     }
     kept.into_iter().flatten().collect()
 }
 
-/// The receiver's archive must have an item's last write of each second, because a rewind may return to it.
-fn second_of(change: &Change) -> u64 {
-    change.version.hlc.ms() / 1000
+fn are_of_one_second(older: &Change, newer: &Change) -> bool {
+    second_of(older.version.hlc.ms()) == second_of(newer.version.hlc.ms())
 }
 
 /// True when the writer of `newer` had seen no other region's write that `older`'s had not.

@@ -1,4 +1,4 @@
-//! Reads the conflict log, the stranded log and the tombstones, for operators and for their removal.
+//! Reads the conflicts, the stranded and the missed writes, and the tombstones of a partition.
 //!
 //! # Invariants
 //!
@@ -10,7 +10,7 @@ mod tests;
 
 use crate::PartitionError;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{ConflictRecord, StrandedRecord, Tombstone};
+use crate::record::{ConflictRecord, MissedWrite, StrandedRecord, Tombstone};
 use meridian_base::codec::DecodeError;
 use meridian_storage::{Control, Range, View};
 use std::ops::Bound;
@@ -44,6 +44,20 @@ pub fn stranded(
     let range = Range { start, ..layout::stranded(spec.partition) };
     let read = |bytes: &[u8]| StrandedRecord::decode(bytes);
     some(view, range, limit, |key, value| Ok((number(key)?, read(value)?)), "stranded write")
+}
+
+/// Missed writes with at least the number `from`, oldest first, at most `limit`. The next number is
+/// [`crate::Header::missed`].
+pub fn missed(
+    view: &dyn View,
+    spec: &PartitionSpec,
+    from: u64,
+    limit: usize,
+) -> Result<Vec<Numbered<MissedWrite>>, PartitionError> {
+    let start = Bound::Included(layout::missed_key(spec.partition, from));
+    let range = Range { start, ..layout::missed(spec.partition) };
+    let read = |key: &[u8], value: &[u8]| Ok((number(key)?, MissedWrite::decode(value)?));
+    some(view, range, limit, read, "missed write")
 }
 
 /// Tombstones after an encoded key, at most `limit`, with their encoded keys.

@@ -11,12 +11,15 @@
 
 mod change;
 mod finding;
+mod missed;
 #[cfg(test)]
 mod tests;
 
 pub use change::{ChangeRecord, ParkedChange};
 pub use finding::{ConflictRecord, StrandedOutcome, StrandedRecord};
 pub use meridian_model::item_of;
+pub use missed::MissedWrite;
+pub(crate) use missed::second_of;
 
 use meridian_base::codec::{DecodeError, Reader, put_var, put_vector, put_version};
 use meridian_base::merge::Side;

@@ -78,6 +78,7 @@ fn header() -> Header {
         trimmed: Position(2),
         conflicts: 1,
         stranded: 2,
+        missed: 0,
         items: 3,
         item_bytes: 400,
         committed_ms: 0,
@@ -213,6 +214,20 @@ fn a_header_keeps_what_local_indexes_hold() {
     let sample = std::fs::read(path).unwrap();
     assert_eq!(Header::decode(&sample), Ok(header));
     assert_eq!(header.encode(), sample);
+}
+
+#[test]
+fn a_missed_write_and_a_header_that_counts_some_match_their_samples() {
+    let (version, kept) = (version(7, 2), version(9, 1));
+    let missed = MissedWrite { key: b"key".to_vec(), version, kept, ends_gap: true, found_ms: 5 };
+    let sample = include_bytes!("../../samples/missed.v1.bin");
+    assert_eq!(missed.encode(), sample);
+    assert_eq!(MissedWrite::decode(sample), Ok(missed));
+    let before = Header::decode(include_bytes!("../../samples/header.v3.bin")).unwrap();
+    let (header, sample) =
+        (Header { missed: 6, ..before }, include_bytes!("../../samples/header.v4.bin"));
+    assert_eq!(header.encode(), sample);
+    assert_eq!(Header::decode(sample), Ok(header));
 }
 
 fn token() -> Token {

@@ -20,7 +20,8 @@ use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
 use crate::load_marker;
 use crate::record::{
-    ChangeRecord, ConflictRecord, Image, StrandedRecord, Tombstone, encode_item_record, item_of,
+    ChangeRecord, ConflictRecord, Image, MissedWrite, StrandedRecord, Tombstone,
+    encode_item_record, item_of,
 };
 use crate::split::counts::Counts;
 use crate::split::{SealMutation, inherit};
@@ -35,6 +36,8 @@ const BATCH_OPS: usize = 4096;
 pub(crate) const TRIM_MAX: u64 = 4096;
 /// Conflict records kept for each partition; the oldest go first.
 pub const CONFLICTS_KEPT: u64 = 100_000;
+/// Missed writes kept for each partition; the oldest go first.
+pub const MISSED_KEPT: u64 = 100_000;
 /// Stranded records kept for each partition; the oldest go first.
 pub(crate) const STRANDED_KEPT: u64 = 1_000_000;
 
@@ -194,6 +197,7 @@ impl Staged {
                 Mutation::Rebase { key, state } => self.rebase(spec, &key, &state, batch.commit_ms),
                 Mutation::Conflict(record) => self.conflict(spec, &record),
                 Mutation::Stranded(record) => self.stranded(spec, &record),
+                Mutation::Missed(record) => self.missed(spec, &record),
                 Mutation::Park(parked) => {
                     let (version, key) = (parked.change.version, &parked.change.key);
                     let at = layout::parked_key(spec.partition, version, key);
@@ -301,6 +305,15 @@ impl Staged {
         self.batch.put(layout::stranded_key(spec.partition, number), record.encode());
         if let Some(old) = number.checked_sub(STRANDED_KEPT) {
             self.batch.delete(layout::stranded_key(spec.partition, old));
+        }
+    }
+
+    fn missed(&mut self, spec: &PartitionSpec, record: &MissedWrite) {
+        let number = self.header.missed;
+        self.header.missed = number.saturating_add(1);
+        self.batch.put(layout::missed_key(spec.partition, number), record.encode());
+        if let Some(old) = number.checked_sub(MISSED_KEPT) {
+            self.batch.delete(layout::missed_key(spec.partition, old));
         }
     }
 

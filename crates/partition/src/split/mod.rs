@@ -46,6 +46,7 @@ pub(crate) fn inherit(
         trimmed: position,
         conflicts: 0,
         stranded: 0,
+        missed: 0,
         committed_ms: parent.committed_ms.saturating_add(1),
         ..*parent
     };

@@ -91,6 +91,8 @@ pub struct RosterEntry {
 pub enum Findings {
     Conflicts,
     Stranded,
+    /// Requires `Feature::Rewind`.
+    Missed,
 }
 
 /// An answer.

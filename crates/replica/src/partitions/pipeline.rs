@@ -357,6 +357,7 @@ impl Pipeline {
         }
         self.batching.yield_for_batching().await;
         self.options.evaluator.set_version_limit(self.options.rpo_gate.version_limit());
+        self.follow_feature_level();
         let mut next = Some(first);
         let (mut taken, mut full) = (0, false);
         while let Some(work) = next.take() {
@@ -379,6 +380,12 @@ impl Pipeline {
 
     fn configure(&mut self, settings: TableSettings) {
         settings.apply_to(&mut self.options.evaluator, &self.options.rpo_gate);
+    }
+
+    fn follow_feature_level(&mut self) {
+        let (level, evaluator) = ((self.options.feature_level)(), &mut self.options.evaluator);
+        evaluator.set_reserves_versions(level.allows(Feature::ReservedVersions));
+        evaluator.set_records_missed_writes(level.allows(Feature::Rewind));
     }
 
     fn commit_deferral(&self) -> Deferral {
@@ -419,8 +426,6 @@ impl Pipeline {
                 self.settle(evaluated, reply);
             }
             Work::Transact(step, reply) => {
-                let reserves = (self.options.feature_level)().allows(Feature::ReservedVersions);
-                self.options.evaluator.set_reserves_versions(reserves);
                 let evaluated = self.options.evaluator.transact(*step, now_ms);
                 self.settle(evaluated, reply);
             }

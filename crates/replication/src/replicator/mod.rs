@@ -170,6 +170,11 @@ impl Replicator {
         route.last
     }
 
+    /// Such a region needs every write, because a rewind may return to it.
+    fn is_target_archived(&self) -> bool {
+        self.node.control.global_state().has_recovery(self.hosted.spec.table, &self.target.name)
+    }
+
     fn is_paused(&self) -> bool {
         self.node.regions.pauses.is_paused(self.hosted.spec.table, self.target.number)
     }
@@ -402,7 +407,7 @@ impl<'f> Stream<'f> {
             }
             let (upto, is_behind) = (page.upto, page.records.len() >= READ.records);
             let closed = page.records.iter().filter_map(ChangeRecord::closes).max();
-            let changes = outgoing(page.records, is_behind);
+            let changes = outgoing(page.records, is_behind && !self.feed.is_target_archived());
             let tokens = idempotency_tokens::for_batch(self.feed, after, upto).await?;
             if let Some(closed) = closed {
                 self.sender.close(closed, upto);

@@ -107,7 +107,7 @@ fn only_own_changes_go_out() {
 }
 
 #[test]
-fn coalescing_keeps_the_first_change_the_newest_image_and_the_oldest_base() {
+fn coalescing_keeps_the_newest_image_and_names_the_last_write_that_it_replaces() {
     let seen = version(1, 2);
     let records = vec![
         record(2, 1, &[seen], Cause::Write),
@@ -117,8 +117,8 @@ fn coalescing_keeps_the_first_change_the_newest_image_and_the_oldest_base() {
     ];
     let out = outgoing(records.clone(), true);
     let short: Vec<_> = out.iter().map(|c| (c.key[0], c.version.hlc.0)).collect();
-    assert_eq!(short, [(1, 20), (2, 30), (1, 50)]);
-    assert_eq!(out[2].base, [seen, version(20, 1)].into_iter().collect::<VersionVector>());
+    assert_eq!(short, [(2, 30), (1, 50)]);
+    assert_eq!(out[1].base, [seen, version(40, 1)].into_iter().collect::<VersionVector>());
     assert_eq!(outgoing(records, false).len(), 4);
 }
 
@@ -129,7 +129,7 @@ fn coalescing_keeps_the_last_write_of_each_second() {
         ..record(ms, 1, &[], Cause::Write)
     };
     let out = outgoing([100, 500, 900, 1000, 1400, 5000].map(write).to_vec(), true);
-    assert_eq!(Vec::from_iter(out.iter().map(|it| it.version.hlc.ms())), [100, 900, 1400, 5000]);
+    assert_eq!(Vec::from_iter(out.iter().map(|it| it.version.hlc.ms())), [1000, 1400, 5000]);
 }
 
 #[test]

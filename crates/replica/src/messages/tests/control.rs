@@ -92,6 +92,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::Received { .. },
         RegionsRequest::Findings { which: Findings::Conflicts, .. },
         RegionsRequest::Findings { which: Findings::Stranded, .. },
+        RegionsRequest::Findings { which: Findings::Missed, .. },
         RegionsRequest::Table { .. },
         RegionsRequest::Contents { .. },
         RegionsRequest::WasRemoved { .. },
