@@ -333,7 +333,7 @@ impl Splitter {
             return self.propose(SplitCommand::Abort { parent, expected_epoch }).await.map(drop);
         };
         self.await_children(seal.children).await?;
-        let has_findings = header.conflicts > 0 || header.stranded > 0;
+        let has_findings = header.conflicts > 0 || header.stranded > 0 || header.missed > 0;
         let sealed = Sealed { at_ms: seal.commit_ms, position: header.position.0, has_findings };
         self.propose(SplitCommand::Finish { parent, expected_epoch, sealed }).await.map(drop)
     }
