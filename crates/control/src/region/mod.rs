@@ -449,6 +449,8 @@ pub struct RegionState {
     pub(crate) bulk_puts: Shared<BulkPuts>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) rewinds: Shared<BTreeMap<JobId, Shared<RewindRecord>>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) missed_writes_since_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) restore_jobs: Shared<BTreeMap<u64, Shared<RestoreJob>>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

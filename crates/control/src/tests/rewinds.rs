@@ -4,8 +4,10 @@ use super::check;
 use crate::global::operations::Outcome;
 use crate::region::tests::Region;
 use crate::region::{
-    Command, Failure, JobId, Refusal, RewindCommand, RewindCounts, RewindPlan, RewindProgress,
+    Command, Failure, JobId, Refusal, RegionState, RewindCommand, RewindCounts, RewindPlan,
+    RewindProgress,
 };
+use crate::stored::Stored;
 
 const ID: JobId = JobId { at_ms: 500, random: 7 };
 
@@ -58,4 +60,21 @@ fn a_rewind_only_advances_holds_its_table_and_matches_its_samples() {
     region.done(second);
     check("rewind-state-1", include_bytes!("../../samples/rewind-state-1.bin"), &[running]);
     check("rewind-commands-1", include_bytes!("../../samples/rewind-commands-1.bin"), &commands);
+}
+
+#[test]
+fn the_times_of_rewinds_are_set_once_and_match_their_sample() {
+    let mut region = Region::with_nodes(3);
+    region.active_table("t");
+    region.done(start(&region, ID));
+    let times = |ms| {
+        let read = RewindCommand::ReadUpTo { id: ID, read_ms: ms };
+        [read, RewindCommand::MissedWritesRecorded { since_ms: ms }].map(Command::Rewind)
+    };
+    for command in times(600).into_iter().chain(times(700)) {
+        region.done(command);
+    }
+    let state = RegionState::decode(&region.state.encode()).unwrap();
+    assert_eq!([state.rewind(ID).unwrap().read_ms, state.missed_writes_since_ms()], [Some(600); 2]);
+    check("rewind-times-1", include_bytes!("../../samples/rewind-times-1.bin"), &times(600));
 }

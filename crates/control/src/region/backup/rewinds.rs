@@ -59,9 +59,11 @@ pub struct RewindProgress {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindRecord {
-    /// Every attempt reads the history up to the time of this id, and thus selects the same keys.
     pub id: JobId,
     pub plan: RewindPlan,
+    /// Every attempt reads the history up to this time, and thus selects the same keys. Later deletes leave tombstones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_ms: Option<u64>,
     pub progress: RewindProgress,
     /// Before the end, the failure with which it was aborted.
     pub failure: Option<Failure>,
@@ -73,6 +75,11 @@ pub enum RewindCommand {
     Start {
         id: JobId,
         plan: Box<RewindPlan>,
+    },
+    /// Sets [`RewindRecord::read_ms`], unless it is set.
+    ReadUpTo {
+        id: JobId,
+        read_ms: u64,
     },
     Checkpoint {
         id: JobId,
@@ -88,6 +95,10 @@ pub enum RewindCommand {
         at_ms: u64,
         progress: RewindProgress,
         failure: Option<Failure>,
+    },
+    /// Sets [`RegionState::missed_writes_since_ms`], unless it is set.
+    MissedWritesRecorded {
+        since_ms: u64,
     },
 }
 
@@ -136,9 +147,20 @@ impl RegionState {
         self.rewinds().filter(|record| record.ended_ms.is_none())
     }
 
+    /// In a cluster that was upgraded to `Feature::Rewind`, the time from which partitions record the writes that they miss.
+    pub fn missed_writes_since_ms(&self) -> Option<u64> {
+        self.missed_writes_since_ms
+    }
+
     pub(crate) fn change_rewind(&mut self, command: &RewindCommand) -> CommandResult {
         match command {
             RewindCommand::Start { id, plan } => return self.start_rewind(*id, plan),
+            RewindCommand::MissedWritesRecorded { since_ms } => {
+                self.missed_writes_since_ms.get_or_insert(*since_ms);
+            }
+            RewindCommand::ReadUpTo { id, read_ms } => {
+                self.unfinished_rewind(*id)?.read_ms.get_or_insert(*read_ms);
+            }
             RewindCommand::Checkpoint { id, progress } => {
                 let known = &mut self.unfinished_rewind(*id)?.progress;
                 if (progress.parts, progress.keys) > (known.parts, known.keys) {
@@ -178,7 +200,8 @@ impl RegionState {
         }
         jobs::forget(&mut self.rewinds, id.at_ms);
         let (plan, progress) = (plan.clone(), RewindProgress::default());
-        let record = RewindRecord { id, plan, progress, failure: None, ended_ms: None };
+        let record =
+            RewindRecord { id, plan, read_ms: None, progress, failure: None, ended_ms: None };
         self.rewinds.insert(id, Shared::new(record));
         Ok(Done::Job(id))
     }
