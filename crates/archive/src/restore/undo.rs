@@ -59,6 +59,8 @@ pub struct Undo {
     pub key: Vec<u8>,
     /// The item at the start of the period.
     pub old: Option<Bytes>,
+    /// The version of that state, unless the key has none in the history that was read.
+    pub old_version: Option<Version>,
     /// The last write of the period.
     end: Write,
     further: FurtherWrites,
@@ -83,8 +85,9 @@ impl KeyHistory {
     /// `None` unless a rewinding fold has found a write within the period.
     pub fn into_undo(self) -> Option<Undo> {
         let Writes { before, within, further } = self.writes;
+        let old_version = before.as_ref().map(|write| write.version);
         let old = before.and_then(|write| write.image);
-        Some(Undo { key: self.key, old, end: within?, further: *further? })
+        Some(Undo { key: self.key, old, old_version, end: within?, further: *further? })
     }
 }
 

@@ -8,7 +8,7 @@ use meridian_backup::jobs::Stop;
 use meridian_backup::jobs::rewind::Host;
 use meridian_base::PartitionId;
 use meridian_control::region::{BulkCaller, TableRecord};
-use meridian_partition::ConflictRecord;
+use meridian_partition::{ConflictRecord, MissedWrite};
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::watch::holders;
 
@@ -31,12 +31,24 @@ impl Host for Node {
         self.replication.await_earlier_writes(table).await
     }
 
+    async fn missed_writes(&self, partition: PartitionId) -> Result<Vec<MissedWrite>, Stop> {
+        let records = findings(self, partition, Findings::Missed).await?;
+        records.iter().map(|bytes| MissedWrite::decode(bytes).map_err(Stop::again)).collect()
+    }
+
     async fn conflicts(&self, partition: PartitionId) -> Result<Vec<ConflictRecord>, Stop> {
-        let catalog = self.catalog();
-        let Some(record) = catalog.partition(partition) else { return Ok(Vec::new()) };
-        let holders = holders(&self.replication, record);
-        let found = self.replication.findings(partition, &holders, Findings::Conflicts).await;
-        let records = found.map_err(Stop::Again)?;
+        let records = findings(self, partition, Findings::Conflicts).await?;
         records.iter().map(|bytes| ConflictRecord::decode(bytes).map_err(Stop::again)).collect()
     }
+}
+
+async fn findings(
+    node: &Node,
+    partition: PartitionId,
+    which: Findings,
+) -> Result<Vec<Vec<u8>>, Stop> {
+    let catalog = node.catalog();
+    let Some(record) = catalog.partition(partition) else { return Ok(Vec::new()) };
+    let holders = holders(&node.replication, record);
+    node.replication.findings(partition, &holders, which).await.map_err(Stop::Again)
 }

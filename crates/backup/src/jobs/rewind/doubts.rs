@@ -1,114 +1,96 @@
 //! Finds the items whose state at the start of the period this region may never have had.
 //!
-//! A write from before the period that arrived in time is in the archive. One that was delayed may have lost a
-//! conflict against a later write, which is recorded. It may also have been coalesced with a later write of the same
-//! second, or of any second if an earlier release sent it. Other late writes of its batch suggest that.
+//! A write of another region is either in the archive, or a [`MissedWrite`] stands for it. Before feature level 4 there
+//! were no such records, so any later write of another region may hide the state at an earlier time.
 //!
-//! Tested below, and by `cluster_tests/backup/rewinds` of `meridian-node`.
+//! Tested below, by `evaluator/tests/missed.rs` of `meridian-partition`, and by `cluster_tests/backup/rewinds` of
+//! `meridian-node`.
 
-use meridian_archive::Arrival;
-use meridian_partition::ConflictRecord;
+use meridian_base::Version;
+use meridian_partition::{ConflictRecord, MissedWrite};
 use std::collections::BTreeMap;
 
-/// Replication lag up to this is no outage. It also bounds the time over which the parts of a batch are committed.
-const LAG_MS_MAX: u64 = 2000;
-/// Beyond this size of the keys with lost writes, every item is in doubt.
-const LOST_BYTES_MAX: usize = 16 << 20;
+/// Beyond this size of the keys with missed writes, every item is in doubt.
+const MISSED_BYTES_MAX: usize = 16 << 20;
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
 pub struct Doubts {
     to_ms: u64,
-    own_region: u16,
-    /// The last write from before the period that arrived late.
-    late: Option<Arrival>,
-    /// The keys of which such a write was never stored here.
-    lost: BTreeMap<Vec<u8>, Arrival>,
-    lost_bytes: usize,
+    /// For each key, the newest missed write that may hide its state.
+    missed: BTreeMap<Vec<u8>, Version>,
+    missed_bytes: usize,
+    /// The newest one for whose key there was no room.
+    excess: Option<Version>,
 }
 
 impl Doubts {
-    pub fn new(to_ms: u64, own_region: u16) -> Self {
-        Doubts { to_ms, own_region, ..Doubts::default() }
+    pub fn new(to_ms: u64) -> Self {
+        Doubts { to_ms, ..Doubts::default() }
     }
 
-    fn is_late(&self, arrival: &Arrival) -> bool {
-        arrival.commit_ms > self.to_ms.saturating_add(LAG_MS_MAX)
-    }
-
-    /// Adds the arrival of a write from before the period.
-    pub fn add_arrival(&mut self, arrival: Arrival) {
-        self.late = self.late.max(self.is_late(&arrival).then_some(arrival));
-    }
-
-    pub fn add_conflict(&mut self, conflict: ConflictRecord) {
-        let ConflictRecord { key, kept, lost, found_ms, .. } = conflict;
-        let arrival = Arrival { commit_ms: found_ms, region: lost.region.number };
-        if lost.hlc.ms() > self.to_ms || arrival.region == self.own_region {
+    pub fn add(&mut self, write: MissedWrite) {
+        if !write.may_hide_state_at(self.to_ms) {
             return;
         }
-        self.add_arrival(arrival);
-        if kept.hlc.ms() > self.to_ms && self.is_late(&arrival) && self.lost_bytes <= LOST_BYTES_MAX
-        {
-            self.lost_bytes += key.len() + KEY_OVERHEAD_BYTES;
-            self.lost.insert(key, arrival);
+        if let Some(newest) = self.missed.get_mut(&write.key) {
+            *newest = write.version.max(*newest);
+        } else if self.missed_bytes < MISSED_BYTES_MAX {
+            self.missed_bytes += write.key.len() + KEY_OVERHEAD_BYTES;
+            self.missed.insert(write.key, write.version);
+        } else {
+            self.excess = self.excess.max(Some(write.version));
         }
+    }
+
+    /// Adds a conflict from a time when missed writes were not recorded. Its loser may stand for any earlier write.
+    pub fn add_conflict(&mut self, conflict: ConflictRecord) {
+        let ConflictRecord { key, kept, lost, found_ms, .. } = conflict;
+        self.add(MissedWrite { key, version: lost, kept, ends_gap: true, found_ms });
     }
 
     pub fn is_empty(&self) -> bool {
-        self.late.is_none()
+        self.missed.is_empty()
     }
 
-    /// The late write that puts a key in doubt. `received_ms` is when the first of its later writes arrived.
-    pub fn about(&self, key: &[u8], received_ms: Option<u64>) -> Option<Arrival> {
-        let may_be_hidden = |late: &Arrival| {
-            self.lost_bytes > LOST_BYTES_MAX
-                || received_ms.is_some_and(|ms| ms <= late.commit_ms.saturating_add(LAG_MS_MAX))
-        };
-        self.lost.get(key).copied().or(self.late.filter(may_be_hidden))
+    /// The missed write that puts a key in doubt. `known` is the version of the state that the archive shows.
+    pub fn about(&self, key: &[u8], known: Option<Version>) -> Option<Version> {
+        self.missed.get(key).copied().or(self.excess).filter(|missed| Some(*missed) > known)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_base::{Hlc, RegionId, Version};
+    use meridian_base::{Hlc, RegionId};
 
     const TO_MS: u64 = 10_000;
 
-    #[test]
-    fn only_what_arrived_with_a_late_write_is_in_doubt() {
-        let mut doubts = Doubts::new(TO_MS, 1);
-        doubts.add_arrival(Arrival { commit_ms: TO_MS + LAG_MS_MAX, region: 2 });
-        assert!(doubts.is_empty());
-        let late = Arrival { commit_ms: 20_000, region: 2 };
-        doubts.add_arrival(late);
-        let about = [None, Some(20_001), Some(30_000)].map(|ms| doubts.about(b"k", ms));
-        assert_eq!(about, [None, Some(late), None]);
+    fn version(ms: u64) -> Version {
+        Version { hlc: Hlc::from_ms(ms), region: RegionId::new(2) }
+    }
+
+    fn missed(key: &[u8], ms: u64) -> MissedWrite {
+        let (version, kept) = (version(ms), version(15_000));
+        MissedWrite { key: key.to_vec(), version, kept, ends_gap: false, found_ms: 20_000 }
     }
 
     #[test]
-    fn a_late_write_that_lost_to_one_of_the_period_puts_its_key_in_doubt() {
-        let version = |ms, region| Version { hlc: Hlc::from_ms(ms), region: RegionId::new(region) };
-        for (kept, lost, found_ms, is_in_doubt) in [
-            (version(11_000, 1), version(9_000, 2), 20_000, true),
-            (version(11_000, 1), version(9_000, 2), 11_500, false),
-            (version(11_000, 1), version(10_500, 2), 20_000, false),
-            (version(9_500, 1), version(9_000, 2), 20_000, false),
-            (version(11_000, 2), version(9_000, 1), 20_000, false),
-        ] {
-            let mut doubts = Doubts::new(TO_MS, 1);
-            doubts.add_conflict(ConflictRecord {
-                key: b"k".to_vec(),
-                kept,
-                lost,
-                kept_deleted: false,
-                lost_deleted: false,
-                diverged: false,
-                found_ms,
-            });
-            assert_eq!(doubts.about(b"k", None).is_some(), is_in_doubt, "{kept} over {lost}");
-            assert_eq!(doubts.about(b"other", None), None);
-        }
+    fn a_key_is_in_doubt_unless_the_archive_has_its_newest_missed_write_or_a_later_one() {
+        let mut doubts = Doubts::new(TO_MS);
+        doubts.add(missed(b"k", 10_001));
+        assert!(doubts.is_empty());
+        [8000, 9000, 7000].into_iter().for_each(|ms| doubts.add(missed(b"k", ms)));
+        let about = [None, Some(8500), Some(9000)].map(|ms| doubts.about(b"k", ms.map(version)));
+        assert_eq!(about, [Some(version(9000)), Some(version(9000)), None]);
+        assert_eq!(doubts.about(b"other", None), None);
+    }
+
+    #[test]
+    fn keys_for_which_there_is_no_room_put_all_others_in_doubt() {
+        let mut doubts = Doubts::new(TO_MS);
+        doubts.add(missed(&vec![0; MISSED_BYTES_MAX], 8000));
+        doubts.add(missed(b"k", 9000));
+        assert_eq!(doubts.about(b"other", None), Some(version(9000)));
     }
 }

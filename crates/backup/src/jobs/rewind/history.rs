@@ -9,14 +9,14 @@ use crate::archive::Archive;
 use crate::jobs::Stop;
 use crate::objects::Objects;
 use crate::restore::reading::PartitionReader;
-use meridian_archive::{Arrival, Part, Subject};
+use meridian_archive::{Part, Subject};
 use meridian_base::hex;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::{JobId, TableRecord};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
 use meridian_model::KeyRange;
-use meridian_partition::replica::CONFLICTS_KEPT;
+use meridian_partition::replica::{CONFLICTS_KEPT, MISSED_KEPT};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl History {
         String::from_utf8(plain).map_err(Stop::again)
     }
 
-    /// Fails if an outage of replication may have hidden the old state of a selected item. Calls `advance` as it reads.
+    /// Fails if this region may have missed the old state of a selected item. Calls `advance` as it reads.
     pub async fn check_known(
         &self,
         node: &Archive,
@@ -112,57 +112,68 @@ impl History {
         selection: &Selection,
         advance: &(dyn Fn() + Sync),
     ) -> Result<(), Stop> {
-        if table.replica_status(&node.options.region).is_none() {
-            return Ok(());
-        }
         let to_ms = self.times.to_ms;
-        let mut doubts = Doubts::new(to_ms, node.region_id().map_or(0, |id| id.number));
-        // The evidence may be at any key, because regions have different partition maps.
-        for part in &self.parts {
-            let start = part.range.start.clone();
-            let wanted = KeyRange { end: Some(start.clone()), start };
-            if let Some(arrival) = self.read(&Part { wanted, ..part.clone() }).await?.last_arrival()
+        let unknown = |reason: &str, origin: Option<&str>| {
+            Err(state_unknown(node, table, to_ms, reason, origin))
+        };
+        let (mut doubts, is_unrecorded) =
+            (Doubts::new(to_ms), precedes_records(node, table, to_ms));
+        for partition in Vec::from_iter(table.retired().chain(table.partitions.iter().copied())) {
+            let missed = host.missed_writes(partition).await?;
+            let conflicts =
+                if is_unrecorded { host.conflicts(partition).await? } else { Vec::new() };
+            if missed.len() as u64 >= MISSED_KEPT && missed.iter().all(|it| it.found_ms > to_ms)
+                || conflicts.len() as u64 >= CONFLICTS_KEPT
+                    && conflicts.iter().all(|it| it.found_ms > to_ms)
             {
-                doubts.add_arrival(arrival);
+                return unknown(
+                    "the writes that it has missed since then are no longer all recorded",
+                    None,
+                );
             }
+            missed.into_iter().for_each(|it| doubts.add(it));
+            conflicts.into_iter().for_each(|it| doubts.add_conflict(it));
             advance();
         }
-        for partition in Vec::from_iter(table.retired().chain(table.partitions.iter().copied())) {
-            let conflicts = host.conflicts(partition).await?;
-            if conflicts.len() as u64 >= CONFLICTS_KEPT
-                && conflicts.iter().all(|it| it.found_ms > to_ms)
-            {
-                let reason = "its conflicts since then are no longer all recorded";
-                return Err(state_unknown(node, table, to_ms, reason, None));
-            }
-            conflicts.into_iter().for_each(|it| doubts.add_conflict(it));
-        }
-        // A write can then arrive after its successor from another region, and leaves no trace.
-        let has_third_region = table.global.as_ref().is_some_and(|it| it.replicas.len() > 2);
-        if doubts.is_empty() && !has_third_region {
+        if doubts.is_empty() && !is_unrecorded {
             return Ok(());
         }
         for part in self.parts_within(&selection.range) {
             let mut reader = self.read(&part).await?;
             while let Some(batch) = reader.next_batch().await? {
-                let selected = selection.select(batch)?;
-                let doubt = selected.iter().find_map(|it| doubts.about(&it.key, it.received_ms()));
-                if let Some(Arrival { commit_ms, region }) = doubt {
-                    let origin = node.region_name(region);
-                    let reason =
-                        format!("earlier writes of {origin} arrived only at {}", time(commit_ms));
-                    return Err(state_unknown(node, table, to_ms, &reason, Some(&origin)));
-                }
-                if has_third_region && selected.iter().any(|it| selection.replaces_received(it)) {
-                    let reason = "another region has changed a selected item since then, and may have seen \
-                                  a write of a third region that this one missed";
-                    return Err(state_unknown(node, table, to_ms, reason, None));
+                for undo in
+                    selection.select(batch)?.iter().filter(|it| selection.needs_old_state(it))
+                {
+                    if let Some(missed) = doubts.about(&undo.key, undo.old_version) {
+                        let origin = node.region_name(missed.region.number);
+                        let reason = format!(
+                            "it has missed the write that {origin} made to a selected item at {}",
+                            time(missed.hlc.ms())
+                        );
+                        return unknown(&reason, Some(&origin));
+                    }
+                    if is_unrecorded && undo.received_ms().is_some() {
+                        let reason = "that time precedes feature level 4, and a later write of another region to a \
+                                      selected item may hide an earlier one";
+                        return unknown(reason, None);
+                    }
                 }
                 advance();
             }
         }
         Ok(())
     }
+}
+
+/// Whether the table's partitions may have missed writes after this time without recording them.
+fn precedes_records(node: &Archive, table: &TableRecord, at_ms: u64) -> bool {
+    let since_ms = node.control.region_state().missed_writes_since_ms();
+    table.strong().is_none() && is_upgraded(node) && since_ms.is_none_or(|ms| at_ms < ms)
+}
+
+/// Whether the cluster was created below feature level 4.
+pub fn is_upgraded(node: &Archive) -> bool {
+    !node.control.global_state().has_safe_defaults()
 }
 
 fn filter_label(id: JobId) -> String {

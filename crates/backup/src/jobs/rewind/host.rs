@@ -4,7 +4,7 @@ use crate::jobs::Stop;
 use async_trait::async_trait;
 use meridian_base::PartitionId;
 use meridian_control::region::{BulkCaller, TableRecord};
-use meridian_partition::ConflictRecord;
+use meridian_partition::{ConflictRecord, MissedWrite};
 
 /// Access keys and replication, which this crate does not know.
 #[async_trait]
@@ -15,6 +15,8 @@ pub trait Host: Send + Sync {
     /// Waits briefly for the writes that other regions have acknowledged, and returns the time up to which all have
     /// arrived. Returns `None` if no other region writes to the table.
     async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64>;
+
+    async fn missed_writes(&self, partition: PartitionId) -> Result<Vec<MissedWrite>, Stop>;
 
     async fn conflicts(&self, partition: PartitionId) -> Result<Vec<ConflictRecord>, Stop>;
 }

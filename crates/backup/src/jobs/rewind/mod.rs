@@ -24,7 +24,8 @@ use crate::archive::Archive;
 use crate::jobs::JobSteps;
 use async_trait::async_trait;
 use executor::Executor;
-use meridian_control::region::JobId;
+use meridian_control::feature_level::Feature;
+use meridian_control::region::{Command, JobId, RewindCommand};
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
 use meridian_replica::tasks::subtasks::Subtasks;
@@ -36,6 +37,8 @@ use std::time::Duration;
 /// Rewinds that run at a time. Each holds the memory of a partition reader, which restores and previews need too.
 const RUNNING_MAX: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time that other nodes are given to learn of a new feature level.
+const LEVEL_DELAY_MS: u64 = 5000;
 
 pub struct Rewinds {
     node: Arc<Archive>,
@@ -48,12 +51,26 @@ impl Rewinds {
     pub fn new(node: Arc<Archive>, host: Arc<dyn Host>, steps: JobSteps) -> Self {
         Rewinds { node, host, steps, running: Subtasks::default() }
     }
+
+    /// Stores, once, when an upgraded cluster began to record missed writes.
+    async fn note_upgrade(&self, term: u64) -> Result<(), String> {
+        let node = &self.node;
+        if !node.feature_level().allows(Feature::Rewind)
+            || !history::is_upgraded(node)
+            || node.control.region_state().missed_writes_since_ms().is_some()
+        {
+            return Ok(());
+        }
+        let since_ms = node.options.clock.now_ms() + LEVEL_DELAY_MS;
+        let command = Command::Rewind(RewindCommand::MissedWritesRecorded { since_ms });
+        node.propose_in_term(term, &command).await.map_err(|error| error.to_string())
+    }
 }
 
 #[async_trait]
 impl RegionTask for Rewinds {
     fn follows(&self) -> Follows {
-        Follows::Region
+        Follows::RegionAndGlobal
     }
 
     async fn tick(&mut self, term: u64) -> Result<Next, String> {
@@ -73,6 +90,7 @@ impl RegionTask for Rewinds {
             let executor = Executor::new(node, host, term, record, self.steps.begin(*id));
             Task::start_background(executor.run())
         });
+        self.note_upgrade(term).await?;
         Ok(next)
     }
 }

@@ -81,9 +81,9 @@ impl Selection {
         Ok(selected)
     }
 
-    /// Whether the key would be written, and another region has written it since the start of the period.
-    pub fn replaces_received(&self, undo: &Undo) -> bool {
-        undo.received_ms().is_some() && matches!(undo.verdict(self.overwrites), Verdict::Write(_))
+    /// False if the key is left alone, whatever its old state was.
+    pub fn needs_old_state(&self, undo: &Undo) -> bool {
+        undo.verdict(self.overwrites) != Verdict::ChangedLater
     }
 
     /// The expected outcome, and the write on which `Outcome::Written` depends.

@@ -28,9 +28,13 @@ use std::time::Duration;
 
 /// Regions of one node each, with the table `t` in the first.
 async fn start(regions: u64, change: impl Fn(&mut NodeOptions)) -> Cluster {
+    start_at(FeatureLevel::LATEST, regions, change).await
+}
+
+async fn start_at(level: FeatureLevel, regions: u64, change: impl Fn(&mut NodeOptions)) -> Cluster {
     let store = Arc::new(object_store::memory::InMemory::new());
     let archive = ArchiveOptions::new(store, MasterKey::new([7; 32]));
-    let cluster = Cluster::start_with(regions, |options| {
+    let cluster = Cluster::start_at(level, regions, |options| {
         options.archive = Some(archive.clone());
         change(options);
     });

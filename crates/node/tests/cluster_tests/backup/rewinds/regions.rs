@@ -1,8 +1,8 @@
 //! Rewinds of global and strong tables, also after outages of replication.
 
 use super::{
-    begin, between, counted, enable_recovery, ended, holds, left, moment, preview, rewind, start,
-    write,
+    begin, between, counted, enable_recovery, ended, holds, left, moment, only_value, preview,
+    rewind, start, start_at, write,
 };
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, put,
@@ -11,22 +11,34 @@ use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::{MoveRequest, OperationState, RewindRequest};
 use meridian_api::backend::Backend;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// Longer than the lag that a rewind tolerates.
-const OUTAGE: Duration = Duration::from_millis(2100);
-
 async fn global_table(regions: usize) -> Cluster {
     let cluster = start(regions as u64, |options| options.partitions = 1).await;
-    for region in 2..=regions {
+    replicate_and_archive(&cluster).await;
+    await_settings(&cluster).await;
+    cluster
+}
+
+async fn replicate_and_archive(cluster: &Cluster) {
+    for region in 2..=cluster.nodes.len() {
         cluster.add_replica(region).await;
     }
     join_all(cluster.nodes.iter().map(|node| enable_recovery(node))).await;
-    let (node, table) = (cluster.node(2), cluster.node(2).table("t").unwrap().id);
-    let is_known = async || node.control.global_state().has_recovery(table, "region-1");
-    eventually("the setting is known", is_known).await;
-    cluster
+}
+
+/// Waits until every region knows that the others archive the table.
+async fn await_settings(cluster: &Cluster) {
+    let table = cluster.node(1).table("t").unwrap().id;
+    eventually("the settings are known", async || {
+        let mut states = cluster.nodes.iter().map(|node| node.control.global_state());
+        states.all(|state| {
+            cluster.nodes.iter().all(|it| state.has_recovery(table, &it.options.region))
+        })
+    })
+    .await;
 }
 
 fn pause(cluster: &Cluster, is_paused: bool) {
@@ -56,7 +68,6 @@ async fn late_writes_count_at_their_versions_and_a_write_region_is_respected() {
     let to_ms = moment(first).await;
     pause(&cluster, false);
     holds(second, "a=1 b=1 c=1 d=1").await;
-    rt::sleep(OUTAGE).await;
     write(first, "a=bad b= d=bad").await;
     write(second, "e=bad").await;
     let request = between(to_ms, moment(first).await);
@@ -79,11 +90,13 @@ async fn late_writes_count_at_their_versions_and_a_write_region_is_respected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_region_that_received_coalesced_writes_names_their_origin() {
+async fn a_region_that_archives_the_table_receives_every_write_of_a_backlog() {
     let cluster = global_table(2).await;
     let (first, second) = (cluster.node(1), cluster.node(2));
     pause(&cluster, true);
-    write(first, "a=1").await;
+    // Only writes of the same second would be coalesced.
+    rt::sleep(Duration::from_millis(1010 - first.now_ms() % 1000)).await;
+    write(first, "b=1 a=1").await;
     let to_ms = moment(first).await;
     // More than one batch.
     for _ in 0..10 {
@@ -92,12 +105,9 @@ async fn a_region_that_received_coalesced_writes_names_their_origin() {
     let request = between(to_ms, moment(first).await);
     is_refused_in_region_2(&cluster, &request, "only up to").await;
     pause(&cluster, false);
-    is_refused_in_region_2(&cluster, &request, "arrived only at").await;
-    let refused = ended(second, &begin(second, &request).await).await;
-    assert_eq!((refused.state, counted(refused.counts)), (OperationState::Failed, [0; 4]));
-
-    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
-    all_hold(&cluster, "a=1").await;
+    answered(async || preview(second, &request).await).await;
+    assert_eq!(counted(rewind(second, &request).await.counts), [1, 0, 0, 0]);
+    all_hold(&cluster, "a=1 b=1").await;
     cluster.stop().await;
 }
 
@@ -110,10 +120,11 @@ async fn a_region_in_which_the_old_state_lost_a_conflict_or_is_not_archived_name
     let to_ms = moment(first).await;
     write(second, "a=bad").await;
     let request = between(to_ms, moment(first).await);
-    rt::sleep(OUTAGE).await;
     pause(&cluster, false);
     all_hold(&cluster, "a=bad").await;
-    is_refused_in_region_2(&cluster, &request, "arrived only at").await;
+    is_refused_in_region_2(&cluster, &request, "missed the write that region-1 made").await;
+    let refused = ended(second, &begin(second, &request).await).await;
+    assert_eq!((refused.state, counted(refused.counts)), (OperationState::Failed, [0; 4]));
     is_refused_in_region_2(&cluster, &between(1, to_ms), "its history begins").await;
     assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
     all_hold(&cluster, "a=1").await;
@@ -121,17 +132,59 @@ async fn a_region_in_which_the_old_state_lost_a_conflict_or_is_not_archived_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn among_three_regions_only_the_one_that_made_a_change_rewinds_it() {
+async fn among_three_regions_only_a_write_that_arrived_after_its_successor_prevents_a_rewind() {
     let cluster = global_table(3).await;
-    let first = cluster.node(1);
+    let (first, second, third) = (cluster.node(1), cluster.node(2), cluster.node(3));
+    write(first, "a=1 b=1 c=1").await;
+    write(third, "d=1").await;
+    all_hold(&cluster, "a=1 b=1 c=1 d=1").await;
+    // This interrupts only the replication between the first two regions.
+    first.faults.set_network_faults(&[pause_replication(2)]);
+    write(first, "a=2").await;
+    holds(third, "a=2 b=1 c=1 d=1").await;
+    let to_ms = moment(first).await;
+    write(third, "a=worse b=bad").await;
+    write(second, "c=bad").await;
+    write(first, "d=bad e=bad").await;
+    let request = between(to_ms, moment(first).await);
+    holds(second, "a=worse b=bad c=bad d=1").await;
+    pause(&cluster, false);
+    all_hold(&cluster, "a=worse b=bad c=bad d=bad e=bad").await;
+
+    is_refused_in_region_2(&cluster, &request, "missed the write that region-1 made").await;
+    assert_eq!(
+        counted(rewind(second, &only_value("bad", request.clone())).await.counts),
+        [3, 0, 1, 0]
+    );
+    all_hold(&cluster, "a=worse b=1 c=1 d=1").await;
+    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
+    all_hold(&cluster, "a=2 b=1 c=1 d=1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_from_before_an_upgrade_are_rewound_only_in_the_region_that_made_them() {
+    let cluster = start_at(FeatureLevel(3), 2, |options| options.partitions = 1).await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    replicate_and_archive(&cluster).await;
     write(first, "a=1").await;
-    all_hold(&cluster, "a=1").await;
     let to_ms = moment(first).await;
     write(first, "a=bad").await;
     let request = between(to_ms, moment(first).await);
-    all_hold(&cluster, "a=bad").await;
-    is_refused_in_region_2(&cluster, &request, "a third region").await;
+    answered(async || first.upgrade.finalize_upgrade().await).await;
+    await_settings(&cluster).await;
+    is_refused_in_region_2(&cluster, &request, "precedes feature level 4").await;
     assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
+
+    eventually("missed writes are recorded", async || {
+        let since_ms = second.control.region_state().missed_writes_since_ms();
+        since_ms.is_some_and(|ms| ms <= second.now_ms())
+    })
+    .await;
+    let to_ms = moment(first).await;
+    write(first, "a=bad").await;
+    let request = between(to_ms, moment(first).await);
+    assert_eq!(counted(rewind(second, &request).await.counts), [1, 0, 0, 0]);
     all_hold(&cluster, "a=1").await;
     cluster.stop().await;
 }
