@@ -45,4 +45,4 @@ pub use restore::part::{Listing, Part};
 pub use restore::pins::{base_min_after, is_pinned};
 pub use restore::plan::{RestorePlan, expired, expiry_marker, has_gap, reach, serves, unbroken};
 pub use restore::run_merge::RunMerge;
-pub use restore::undo::{Arrival, Step, Undo, Verdict};
+pub use restore::undo::{Step, Undo, Verdict};

@@ -21,7 +21,7 @@ use crate::format::base_backup::{BaseBackupChunk, BaseBackupEnd};
 use crate::format::segment::LogSegment;
 use crate::restore::key_history::{KeyHistory, Write, Writes};
 use crate::restore::read_order::Course;
-use crate::restore::undo::{self, Arrival};
+use crate::restore::undo;
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -37,7 +37,6 @@ pub struct Fold {
     memory_bytes: u64,
     /// For a rewind, the last commit time that counts.
     rewind_ms: Option<u64>,
-    last_arrival: Option<Arrival>,
 }
 
 impl Fold {
@@ -50,18 +49,19 @@ impl Fold {
     /// For what was written in a period. The base backup contains nothing of the period.
     pub fn between(base: BaseBackupEnd, period_ms: Range<u64>) -> Self {
         let (course, range) = (Course::new(base), KeyRange::full());
-        let (changed, rewind_ms, last_arrival) = (BTreeMap::new(), None, None);
-        Fold { course, period_ms, range, changed, memory_bytes: 0, rewind_ms, last_arrival }
+        Fold {
+            course,
+            period_ms,
+            range,
+            changed: BTreeMap::new(),
+            memory_bytes: 0,
+            rewind_ms: None,
+        }
     }
 
     /// For [`KeyHistory::into_undo`]: every change committed up to `read_ms` counts, at the time when it was written.
     pub fn rewinding(self, read_ms: u64) -> Self {
         Fold { rewind_ms: Some(read_ms), ..self }
-    }
-
-    /// In a rewind, when the last write from before the period arrived from another region, whatever its key.
-    pub fn last_arrival(&self) -> Option<Arrival> {
-        self.last_arrival
     }
 
     /// Omits the keys outside `range`.
@@ -81,14 +81,10 @@ impl Fold {
     /// Errors: `Missing` when positions were left out, `Damaged` when the segment is of another
     /// partition.
     pub fn add(&mut self, object: &str, segment: LogSegment) -> Result<(), ArchiveError> {
-        let Fold { course, period_ms, range, changed, memory_bytes, rewind_ms, last_arrival } =
-            self;
+        let Fold { course, period_ms, range, changed, memory_bytes, rewind_ms } = self;
         let end_ms = rewind_ms.map_or(period_ms.end, |ms| ms.saturating_add(1));
         course.read_segment(object, segment, |mut change| {
             let (commit_ms, key_bytes) = (change.commit_ms, change.key.len());
-            if rewind_ms.is_some() && commit_ms < end_ms {
-                *last_arrival = (*last_arrival).max(Arrival::of(&change, period_ms.start));
-            }
             if commit_ms >= end_ms || !range.contains(&change.key) {
                 return;
             }

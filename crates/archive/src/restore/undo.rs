@@ -11,28 +11,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::format::segment::ArchivedChange;
 use crate::restore::key_history::{FurtherWrites, KeyHistory, Write, Writes};
 use bytes::Bytes;
 use meridian_base::{Cause, Version};
 use std::ops::Range;
-
-/// When a write of another region was committed here.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Arrival {
-    pub commit_ms: u64,
-    /// The number of the region that made it.
-    pub region: u16,
-}
-
-impl Arrival {
-    /// `None` unless another region made the change before `start_ms`.
-    pub(crate) fn of(change: &ArchivedChange, start_ms: u64) -> Option<Arrival> {
-        let ArchivedChange { commit_ms, version, cause, .. } = *change;
-        (cause == Cause::Replicated && version.hlc.ms() < start_ms)
-            .then_some(Arrival { commit_ms, region: version.region.number })
-    }
-}
 
 /// Adds the next write of a key.
 pub(crate) fn record(writes: &mut Writes, write: Write, cause: Cause, period_ms: &Range<u64>) {

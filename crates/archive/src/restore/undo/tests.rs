@@ -1,7 +1,7 @@
 //! Tests of `undo`.
 
 use super::*;
-use crate::{BaseBackupEnd, Fold, LogSegment, RunMerge};
+use crate::{ArchivedChange, BaseBackupEnd, Fold, LogSegment, RunMerge};
 use meridian_base::{Hlc, PartitionId, Position, RegionId};
 
 const PARTITION: PartitionId = PartitionId(16);
@@ -24,7 +24,7 @@ fn image(text: &'static str) -> Option<Bytes> {
 }
 
 /// Folds the writes of one key, and spills a run after every `run` of them.
-fn fold_in_runs(events: &[Event], run: u64) -> (Option<Undo>, Option<Arrival>) {
+fn fold_in_runs(events: &[Event], run: u64) -> Option<Undo> {
     let base = BaseBackupEnd::inherited(PARTITION, Position(0), 0);
     let (mut fold, mut runs) = (Fold::between(base, PERIOD_MS).rewinding(READ_MS), Vec::new());
     for (number, &(written_ms, commit_ms, cause, text)) in (1..).zip(events) {
@@ -43,10 +43,10 @@ fn fold_in_runs(events: &[Event], run: u64) -> (Option<Undo>, Option<Arrival>) {
         let block = runs[input].take().map(|it| KeyHistory::decode_block("run", &it).unwrap());
         merge.supply(input, block);
     }
-    (merge.take().pop().and_then(KeyHistory::into_undo), fold.last_arrival())
+    merge.take().pop().and_then(KeyHistory::into_undo)
 }
 
-fn fold(events: &[Event]) -> (Option<Undo>, Option<Arrival>) {
+fn fold(events: &[Event]) -> Option<Undo> {
     let whole = fold_in_runs(events, u64::MAX);
     (1..=3).for_each(|run| assert_eq!(fold_in_runs(events, run), whole));
     whole
@@ -68,15 +68,15 @@ fn the_verdict_follows_from_the_states_before_within_and_after_the_period() {
         (&[(99, "a"), (150, "b"), (301, "c")], Write(Restore), Write(Restore)),
     ] {
         let events = Vec::from_iter(writes.iter().map(|(at_ms, text)| local(*at_ms, text)));
-        let undo = fold(&events).0.unwrap();
+        let undo = fold(&events).unwrap();
         assert_eq!([undo.verdict(false), undo.verdict(true)], [plain, overwriting], "{writes:?}");
     }
-    assert_eq!(fold(&[local(99, "a"), local(200, "b")]).0, None);
+    assert_eq!(fold(&[local(99, "a"), local(200, "b")]), None);
 }
 
 #[test]
 fn a_filter_sees_the_item_before_its_deletion() {
-    let subject = |events: &[Event]| fold(events).0.unwrap().subject().cloned();
+    let subject = |events: &[Event]| fold(events).unwrap().subject().cloned();
     assert_eq!(subject(&[local(50, "a"), local(150, "b"), local(250, "c")]), image("b"));
     assert_eq!(subject(&[local(50, "a"), local(150, "b"), local(160, "")]), image("b"));
     assert_eq!(subject(&[local(50, "a"), local(160, ""), local(250, "c")]), image("a"));
@@ -84,22 +84,21 @@ fn a_filter_sees_the_item_before_its_deletion() {
 
 #[test]
 fn a_late_write_counts_at_its_version() {
-    let (undo, arrival) = fold(&[received(90, 150, "a"), received(190, 250, "b")]);
-    let undo = undo.unwrap();
+    let undo = fold(&[received(90, 150, "a"), received(190, 250, "b")]).unwrap();
     assert_eq!(undo.verdict(false), Verdict::Write(Step::Restore));
     assert_eq!((undo.received_ms(), undo.version().hlc.ms()), (Some(250), 190));
-    assert_eq!((undo.old, arrival), (image("a"), Some(Arrival { commit_ms: 150, region: 2 })));
+    assert_eq!((undo.old, undo.old_version.map(|it| it.hlc.ms())), (image("a"), Some(90)));
 }
 
 #[test]
 fn a_local_transaction_counts_at_its_decision() {
-    assert_eq!(fold(&[(101, 99, Cause::Write, "a")]), (None, None));
-    assert!(fold(&[(99, 101, Cause::Write, "a")]).0.is_some());
+    assert_eq!(fold(&[(101, 99, Cause::Write, "a")]), None);
+    assert!(fold(&[(99, 101, Cause::Write, "a")]).is_some());
 }
 
 #[test]
 fn the_write_of_a_rewind_is_recognized_after_further_writes() {
-    let undo = |next| fold(&[local(50, "a"), local(150, "b"), next, local(290, "c")]).0.unwrap();
+    let undo = |next| fold(&[local(50, "a"), local(150, "b"), next, local(290, "c")]).unwrap();
     assert!(undo(local(260, "a")).was_rewound_after(250));
     assert!(!undo(local(240, "a")).was_rewound_after(250));
     assert!(!undo(local(260, "d")).was_rewound_after(250));

@@ -17,8 +17,8 @@ use crate::objects::{OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged};
 use crate::workspace::Reservation;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use meridian_archive::{
-    ArchiveError, Arrival, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part,
-    RestorePlan, RunMerge,
+    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan,
+    RunMerge,
 };
 use meridian_base::boxed;
 use meridian_runtime as rt;
@@ -71,11 +71,6 @@ impl<'a> PartitionReader<'a> {
         period_ms: Range<u64>,
     ) -> Result<Self, ObjectError> {
         Self::open(objects, part, period_ms, None).await
-    }
-
-    /// See [`Fold::last_arrival`]. It is known before the first batch is read.
-    pub fn last_arrival(&self) -> Option<Arrival> {
-        self.fold.last_arrival()
     }
 
     /// As [`PartitionReader::between`]. With `rewind_ms`, it reads up to that time: see [`Fold::rewinding`].
