@@ -1,4 +1,4 @@
-//! The fencing token of an import, a bulk put or a restore.
+//! The fencing token of an import, a bulk put, a rewind or a restore.
 
 use crate::RegionId;
 use crate::codec::{DecodeError, Reader, put_var};
@@ -8,13 +8,28 @@ use crate::codec::{DecodeError, Reader, put_var};
 pub struct JobToken {
     /// The region that runs the job. Its writes may be forwarded to another.
     pub region: RegionId,
+    /// Odd exactly if the job needs tombstones.
     pub number: u64,
 }
 
 impl JobToken {
-    /// The fence that refuses this token.
+    /// The token of a job. A job with a higher `rank` supersedes it.
+    pub fn new(region: RegionId, rank: u64) -> JobToken {
+        JobToken { region, number: rank.saturating_mul(2) }
+    }
+
+    /// The same job's token if every delete must leave a tombstone for as long as this is a partition's fence.
+    pub fn with_tombstones(self) -> JobToken {
+        JobToken { number: self.number | 1, ..self }
+    }
+
+    pub fn needs_tombstones(self) -> bool {
+        self.number & 1 == 1
+    }
+
+    /// The fence that refuses this job's tokens, and needs no tombstones.
     pub fn next(self) -> JobToken {
-        JobToken { number: self.number.saturating_add(1), ..self }
+        JobToken { number: self.with_tombstones().number.saturating_add(1), ..self }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {

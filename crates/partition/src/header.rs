@@ -342,7 +342,13 @@ impl Marks {
 
     /// Whether a delete leaves a tombstone.
     pub fn remembers_deletes(&self) -> bool {
-        self.keeps_tombstones || self.is_global()
+        self.keeps_tombstones || self.is_global() || self.jobs_with_tombstones().next().is_some()
+    }
+
+    /// The regions whose current jobs need every tombstone.
+    pub fn jobs_with_tombstones(&self) -> impl Iterator<Item = RegionId> + '_ {
+        let fences = self.job_fences.iter().map(|(&region, &number)| JobToken { region, number });
+        fences.filter(|fence| fence.needs_tombstones()).map(|fence| fence.region)
     }
 
     pub fn admits_job(&self, token: JobToken) -> bool {

@@ -181,8 +181,13 @@ impl Cleaner {
         let expired_ms = self.node.options.clock.now_ms().saturating_sub(STREAM_KEPT_MS);
         let is_delivered =
             |version: Version| undelivered.is_none_or(|ms| version.hlc.ms() <= ms.max(expired_ms));
+        // These marks are newer than the tombstones. Another region may be lost before it ends its job.
+        let jobs = Vec::from_iter(self.hosted.replica.marks().jobs_with_tombstones());
+        let is_needed_by_job = |version: Version| {
+            jobs.contains(&spec.region) || !jobs.is_empty() && version.hlc.ms() > expired_ms
+        };
         let may_go = |version| {
-            rule.may_go(version) && is_delivered(version)
+            rule.may_go(version) && is_delivered(version) && !is_needed_by_job(version)
                 || rt::is_planted(rt::Planted::EarlyTombstoneDrop)
         };
         let going: Vec<(Vec<u8>, Version)> = found

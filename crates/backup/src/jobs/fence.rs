@@ -12,7 +12,7 @@ use meridian_replica::refused::ItemError;
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// The low bits of a token, which hold a log index of the region group. The term is above them.
+/// The low bits of a token's rank, which hold a log index of the region group. The term is above them.
 const INDEX_BITS: u32 = 40;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -21,7 +21,7 @@ impl Archive {
     pub(crate) fn job_token(&self, term: u64) -> Option<JobToken> {
         let state = self.control.region_state();
         let region = state.region().filter(|_| self.feature_level().allows(Feature::JobFences))?;
-        Some(JobToken { region, number: term << INDEX_BITS | state.applied().0 })
+        Some(JobToken::new(region, term << INDEX_BITS | state.applied().0))
     }
 
     /// Returns once a table refuses the lower tokens, or is gone.

@@ -343,3 +343,29 @@ fn a_replacement_takes_effect_only_on_the_version_that_it_names() {
     assert!(refused(&leader.done(&replace(Some("twice"), second, true))));
     assert_eq!(leader.get(1), Some(item(1, "again")));
 }
+
+#[test]
+fn a_replacement_notices_a_later_delete_while_the_fence_needs_tombstones() {
+    use crate::request::{Action, Replacement};
+    let recreate = |deleted_ms| {
+        let version = Version { hlc: Hlc::from_ms(deleted_ms), region: RegionId::new(1) };
+        let replacement = Replacement { item: Some(item(1, "old")), version, is_of_delete: true };
+        Write { action: Action::Replace(Box::new(replacement)), ..delete(1) }
+    };
+    let put_and_delete = |leader: &mut Leader, fence, now_ms| {
+        leader.evaluator.fence_jobs(fence).unwrap();
+        leader.now_ms = now_ms;
+        leader.done(&put(1, "new"));
+        leader.done(&delete(1));
+    };
+    let mut leader = Leader::new(1);
+    let token = meridian_base::JobToken::new(RegionId::new(1), 7).with_tombstones();
+    put_and_delete(&mut leader, token, 2000);
+    assert!(refused(&leader.done(&recreate(1500))));
+
+    // The tombstone of the first delete is still stored, and must not protect the item from the next rewind.
+    put_and_delete(&mut leader, token.next(), 3000);
+    assert!(!leader.evaluator.marks().remembers_deletes());
+    leader.evaluator.fence_jobs(token.next().with_tombstones()).unwrap();
+    assert!(!refused(&leader.done(&recreate(3001))));
+}

@@ -282,6 +282,10 @@ impl Evaluator {
 
 fn refused_by_condition(write: &Write, before: &Before) -> Option<WriteOutcome> {
     let is_superseded = match (&write.action, &before.state) {
+        // An older tombstone may remain from a time when the partition kept them.
+        (Action::Replace(replacement), Some(state)) if state.is_tombstone() => {
+            !replacement.is_of_delete || state.version > replacement.version
+        }
         (Action::Replace(replacement), Some(state)) => state.version != replacement.version,
         (Action::Replace(replacement), None) => !replacement.is_of_delete,
         _ => false,

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - The writes of earlier leaders are fenced before the first write, and its own before the end is recorded.
+//! - Every write after the history that it reads leaves an item or a tombstone, which fails its condition.
 //! - At most one chunk is written beyond the checkpoint.
 //! - Unlike a client's write, a write with an unknown outcome is sent again. If its condition fails on an item that
 //!   has the old state, it counts as written.
@@ -19,6 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use meridian_archive::{Part, Undo};
 use meridian_base::JobToken;
+use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_control::region::{
     Command, Failure, RegionState, RewindCommand, RewindProgress, RewindRecord, TableRecord,
 };
@@ -59,7 +61,8 @@ impl Executor {
         record: RewindRecord,
         steps: Steps,
     ) -> Self {
-        let (token, pacer) = (node.job_token(term), record.plan.items_per_s_max.map(Pacer::new));
+        let token = node.job_token(term).map(JobToken::with_tombstones);
+        let pacer = record.plan.items_per_s_max.map(Pacer::new);
         Executor { node, host, term, record, steps, token, pacer }
     }
 
@@ -99,7 +102,9 @@ impl Executor {
 
     async fn prepare(&self, is_new: bool) -> Result<(History, Selection), Stop> {
         let (RewindRecord { id, plan, .. }, table) = (&self.record, self.check().await?);
-        let times = Times { to_ms: plan.to_ms, until_ms: plan.until_ms, read_ms: id.at_ms };
+        self.node.fence_jobs(plan.table, self.token).await;
+        let times =
+            Times { to_ms: plan.to_ms, until_ms: plan.until_ms, read_ms: self.read_ms().await? };
         let history = History::open(&self.node, &table, times).await?;
         let filter = match &plan.sealed_filter {
             Some(sealed) => Some(history.open_filter(*id, sealed).await?),
@@ -110,8 +115,19 @@ impl Executor {
             let advance = || self.steps.advance();
             history.check_known(&self.node, &*self.host, &table, &selection, &advance).await?;
         }
-        self.node.fence_jobs(plan.table, self.token).await;
         Ok((history, selection))
+    }
+
+    /// The last commit time that every attempt reads. The first one chooses it once all partitions keep tombstones.
+    async fn read_ms(&self) -> Result<u64, Stop> {
+        let id = self.record.id;
+        let stored = || self.node.control.region_state().rewind(id).and_then(|it| it.read_ms);
+        if stored().is_none() {
+            let read_ms = self.node.options.clock.now_ms() + CLOCK_AHEAD_MS_MAX;
+            self.commit(RewindCommand::ReadUpTo { id, read_ms }).await;
+        }
+        stored()
+            .ok_or_else(|| Stop::again("the region group has not stored the end of the history"))
     }
 
     async fn rewind_part(

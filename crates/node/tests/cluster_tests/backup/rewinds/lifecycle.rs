@@ -1,16 +1,17 @@
 //! A rewind through the loss of its leader, a cancellation, and changes of permissions.
 
 use super::{
-    begin, between, counted, enable_recovery, ended, moment, only_value, reaches, rewind, send_as,
-    start,
+    begin, between, counted, enable_recovery, ended, holds, left, moment, only_value, reaches,
+    rewind, send_as, start, write,
 };
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{answered, put};
+use crate::cluster_tests::harness::testing::{answered, delete, put};
 use crate::cluster_tests::tables::indexes::all;
 use futures_util::future::join_all;
 use meridian_access::{Identity, Policy, User};
 use meridian_admin::backend::{AdminError, RewindCall};
 use meridian_admin::types::{OperationState, Rewind, RewindRequest};
+use meridian_api::backend::Backend;
 use meridian_api::identities::KnownKey;
 use meridian_control::identities::AdminPermission;
 use meridian_control::region::BulkCaller;
@@ -154,5 +155,35 @@ async fn a_rewind_needs_unrestricted_permissions_to_start_and_to_continue() {
     let done = ended(node, &started).await;
     assert!(done.state == OperationState::Failed && done.progress.contains("PutItem"), "{done:?}");
     assert!(good_items(node).await < ITEMS);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_item_that_is_put_and_deleted_again_during_a_rewind_stays_deleted() {
+    let cluster = start(1, |options| options.partitions = 1).await;
+    let node = cluster.node(1);
+    // At one item a second, the rewind outlasts a round of the task that drops tombstones.
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+    let put_and_delete = async |key: &str| write(node, &format!("{key}=new {key}=")).await;
+    enable_recovery(node).await;
+    join_all(keys.map(|key| put(node, key, "old"))).await;
+    let to_ms = moment(node).await;
+    join_all(keys.map(|key| delete(node, key))).await;
+    let request = RewindRequest { items_per_s_max: Some(1), ..between(to_ms, moment(node).await) };
+
+    node.tasks.set_suspended("rewinds", true);
+    let started = begin(node, &request).await;
+    moment(node).await;
+    put_and_delete("a").await;
+    node.tasks.set_suspended("rewinds", false);
+    reaches(node, &started, |it| it.counts.recreated > 0).await;
+    join_all(keys[1..].iter().map(|key| put_and_delete(key))).await;
+    let done = ended(node, &started).await;
+    holds(node, "").await;
+    let left = left(node, &request, &done).await;
+    assert!(left.len() > 1 && left[0] == "a", "{left:?}");
+    assert_eq!(counted(done.counts), [0, (keys.len() - left.len()) as u64, 0, left.len() as u64]);
+    let marks = node.hosting.marks(node.table("t").unwrap().partitions[0]).unwrap();
+    assert!(!marks.remembers_deletes());
     cluster.stop().await;
 }

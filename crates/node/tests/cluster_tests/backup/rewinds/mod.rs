@@ -170,7 +170,7 @@ async fn a_period_is_undone_across_splits_and_that_is_undone_in_turn() {
     assert_eq!((example.action.as_str(), &example.current), ("recreate", &None));
     assert_eq!(example.rewound.as_ref().unwrap()["v"]["S"], "1");
 
-    // This write follows the history that the rewind reads, so only its condition protects it.
+    // This write follows the request, and precedes the rewind.
     let request = only_value("bad", between(to_ms, until_ms));
     node.tasks.set_suspended("rewinds", true);
     let started = begin(node, &request).await;
