@@ -1,5 +1,6 @@
 //! Rewinds of a regional table: what they select, and what they write.
 
+mod consumers;
 mod lifecycle;
 mod regions;
 
