@@ -43,6 +43,9 @@ pub struct BackupPlan {
     /// The names of removed plans whose backups this plan's retention covers. Requires feature level 4.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopt: Vec<String>,
+    /// The plan takes, expires and tests no backups, and enables no recovery. Requires feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 /// How many of the newest backups are kept, and for how many hours, days and so on the first backup of each.

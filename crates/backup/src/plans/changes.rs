@@ -125,10 +125,16 @@ fn settings_of(plan: &BackupPlan) -> Result<PlanSettings, AdminError> {
             .transpose()?,
         overdue_after_ms: u64::from(minutes) * MINUTE_MS,
         adopted: plan.adopt.clone(),
+        is_paused: plan.paused,
     })
 }
 
 pub fn list_plans(node: &Plans) -> BackupPlans {
+    BackupPlans { plans: plans_of(&node.control.global_state()) }
+}
+
+/// The plans in the form in which they can be applied again.
+pub fn plans_of(global: &GlobalState) -> Vec<BackupPlan> {
     let shown = |(name, plan): (&String, &Plan)| {
         let settings = plan.settings.clone();
         let Retention { last, hourly, daily, weekly, monthly, yearly } = settings.retention;
@@ -146,9 +152,10 @@ pub fn list_plans(node: &Plans) -> BackupPlans {
             restore_test: settings.restore_test.map(String::from),
             overdue_after_minutes: u32::try_from(settings.overdue_after_ms / MINUTE_MS).ok(),
             adopt: settings.adopted,
+            paused: settings.is_paused,
         }
     };
-    BackupPlans { plans: node.control.global_state().backup_plans().iter().map(shown).collect() }
+    global.backup_plans().iter().map(shown).collect()
 }
 
 pub async fn preview(node: &Plans, plan: &BackupPlan) -> Result<PlanPreview, AdminError> {
@@ -186,6 +193,10 @@ pub async fn apply(node: &Plans, request: ApplyPlanRequest) -> Result<PlanChange
         return Err(AdminError::Invalid(format!("`region`: the cluster has no region {region}")));
     }
     check_adoption(&global, &name, &settings.adopted)?;
+    if settings.is_paused {
+        let allowed = global.feature_level().require(Feature::VaultRecovery);
+        allowed.map_err(|error| AdminError::Refused(format!("`paused`: {error}")))?;
+    }
     let old = global.backup_plans().get(&name);
     let change = match old {
         Some(old) if old.settings == settings => {

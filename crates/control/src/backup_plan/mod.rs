@@ -45,6 +45,9 @@ pub struct PlanSettings {
     /// The names of removed plans whose backups its retention covers. Requires `Feature::PlanAdoption`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<String>,
+    /// A paused plan changes nothing, but its backups still become overdue. Requires `Feature::VaultRecovery`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

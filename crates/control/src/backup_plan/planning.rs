@@ -87,6 +87,11 @@ impl<'a> Planning<'a> {
         self.backups.get(&table).map_or(&[], Vec::as_slice)
     }
 
+    fn running_plans(&self) -> impl Iterator<Item = (&'a String, &'a Plan)> + use<'a> {
+        let global = self.global;
+        global.backup_plans().iter().filter(|(_, plan)| !plan.settings.is_paused)
+    }
+
     fn credible(&self, ms: u64) -> Option<u64> {
         (ms <= self.now_ms.saturating_add(AHEAD_MS_MAX)).then_some(ms)
     }
@@ -239,7 +244,7 @@ impl<'a> Planning<'a> {
         let all = self.backups.values().flatten();
         let running = all.filter(|backup| backup.run.is_some() && !backup.is_available()).count();
         let mut due: BTreeMap<(u64, TableId), NewRun> = BTreeMap::new();
-        for (name, plan) in self.global.backup_plans() {
+        for (name, plan) in self.running_plans() {
             let Some(scheduled_ms) = plan.settings.latest(self.now_ms) else { continue };
             let preceding_ms = plan.settings.latest(scheduled_ms.saturating_sub(1)).unwrap_or(0);
             for table in self.own_tables(plan) {
@@ -275,7 +280,7 @@ impl<'a> Planning<'a> {
     pub fn recovery_commands(&self) -> Vec<Command> {
         let command = |table: &TableRecord| {
             let plans =
-                self.global.backup_plans().values().filter(|it| Self::is_selected(it, table));
+                self.running_plans().map(|(_, it)| it).filter(|it| Self::is_selected(it, table));
             let days = plans.filter_map(|plan| plan.settings.recovery_days).max()?;
             let (name, change) = (table.name.clone(), LocalChange::Recovery(Some(days)));
             let command = Command::ChangeOwn { name, change, at_ms: self.now_ms }.only_for(table);
@@ -405,7 +410,7 @@ impl<'a> Planning<'a> {
                 move |it: &BackupRecord| RunCommand::Expire { backup: it.id, expires_copies };
             self.expired(plan).into_iter().map(expire)
         };
-        self.global.backup_plans().values().flat_map(of_plan).map(Command::Run).collect()
+        self.running_plans().flat_map(|(_, plan)| of_plan(plan)).map(Command::Run).collect()
     }
 
     /// A table's test for a scheduled time unless it has run, and the scheduled time of its last test.
@@ -438,7 +443,7 @@ impl<'a> Planning<'a> {
                 self.own_tables(plan).filter_map(|table| self.test_of(plan, table, scheduled_ms));
             due.min_by_key(|(last_ms, _)| *last_ms)
         };
-        let due = self.global.backup_plans().values().filter_map(of_plan);
+        let due = self.running_plans().filter_map(|(_, plan)| of_plan(plan));
         due.min_by_key(|(last_ms, _)| *last_ms).map(|(_, test)| test)
     }
 

@@ -34,6 +34,7 @@ fn settings(retention: Retention) -> PlanSettings {
         restore_test: None,
         overdue_after_ms: HOUR_MS,
         adopted: Vec::new(),
+        is_paused: false,
     }
 }
 
@@ -334,6 +335,26 @@ fn a_global_table_is_backed_up_in_its_write_region_or_else_where_it_is_written()
         region.done(Command::SetGlobal { table: table.id, global: Some(global.clone()) });
     }
     assert_eq!(next_backup(&mut world), [1, 0]);
+}
+
+#[test]
+fn a_paused_plan_changes_nothing_becomes_overdue_and_catches_up_when_it_is_resumed() {
+    let mut world = world_with(settings(daily(3)));
+    world.days(3, &[0]);
+    let restore_test = Some("0 3 * * *".to_owned().try_into().unwrap());
+    let changed = PlanSettings { recovery_days: Some(7), restore_test, ..settings(daily(1)) };
+    world.apply(PlanSettings { is_paused: true, ..changed.clone() });
+    world.days(2, &[0]);
+    let has_recovery =
+        |world: &World| world.regions[0].state.tables()["prod-orders"].own.recovery.is_some();
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-01", "2027-01-02", "2027-01-03"]);
+    assert!(world.planning(0).due_test().is_none() && !has_recovery(&world));
+    assert!(world.overdue(0).contains(&Overdue::Backup));
+
+    world.apply(changed);
+    world.tick(0);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-03", "2027-01-05"]);
+    assert!(world.planning(0).due_test().is_some() && has_recovery(&world));
 }
 
 #[test]
