@@ -17,6 +17,7 @@
 pub mod backup_plan;
 pub mod change_history;
 pub mod changes;
+pub mod copy_origin;
 pub mod feature_level;
 pub mod global;
 pub mod health;

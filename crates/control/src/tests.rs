@@ -12,6 +12,7 @@ mod restore_jobs;
 mod rewinds;
 mod succession_samples;
 mod takeover_samples;
+mod vault_recovery;
 
 use crate::feature_level::FeatureLevel;
 use crate::global::{self, GlobalState, RegionStatus};

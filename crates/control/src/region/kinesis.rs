@@ -40,9 +40,24 @@ pub enum KinesisStatus {
 /// A change that does not fit the destination's id or status is refused as [`Refusal::Stale`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KinesisChange {
-    Enable { stream_arn: String, precision: Option<Precision>, at_ms: u64 },
-    SetPrecision { id: u64, precision: Precision },
-    SetStatus { id: u64, status: KinesisStatus },
+    Enable {
+        stream_arn: String,
+        precision: Option<Precision>,
+        at_ms: u64,
+    },
+    /// Gives a table that never had a destination a disabled one. Requires `Feature::VaultRecovery`.
+    Record {
+        stream_arn: String,
+        precision: Option<Precision>,
+    },
+    SetPrecision {
+        id: u64,
+        precision: Precision,
+    },
+    SetStatus {
+        id: u64,
+        status: KinesisStatus,
+    },
 }
 
 impl TableRecord {
@@ -88,6 +103,14 @@ impl RegionState {
                 if !has_stream {
                     table.streamless.clone_from(&table.partitions);
                 }
+            }
+            KinesisChange::Record { .. } if table.own.kinesis.is_some() => {
+                return Err(Refusal::Stale);
+            }
+            KinesisChange::Record { stream_arn, precision } => {
+                let (id, status) = (applied, Disabled);
+                table.own.kinesis =
+                    Some(KinesisDestination { id, stream_arn, precision, since_ms: 0, status });
             }
             KinesisChange::SetPrecision { id, precision } => {
                 table.kinesis_mut(id)?.precision = Some(precision)
