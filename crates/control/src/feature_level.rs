@@ -121,7 +121,8 @@ pub enum Feature {
     Takeovers,
     /// The RPO limit and write region that a table retains while it has one replica.
     RetainedRoutes,
-    /// The command that records a copy as lost by its vault, and restores from vaults that leave time to live disabled.
+    /// Lost copies, the origins of copies and the descriptions in vaults; paused plans and recorded Kinesis
+    /// destinations; restores from vaults that leave time to live disabled.
     VaultRecovery,
     /// The record that a cluster was created with safe defaults.
     SafeDefaults,
@@ -263,7 +264,7 @@ impl Feature {
             Feature::RegionRetirement => "removing a region atomically",
             Feature::Takeovers => "forwarding from a replica that is being backfilled",
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
-            Feature::VaultRecovery => "replacing a copy that a vault has lost",
+            Feature::VaultRecovery => "recovering lost copies and clusters from a vault",
             Feature::SafeDefaults => "recording the defaults of a new cluster",
             Feature::KeyReports => "confirming the key of a table",
             Feature::IdentityReset => "resetting the access keys",
