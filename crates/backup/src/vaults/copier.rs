@@ -18,6 +18,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
 use meridian_base::BackupId;
+use meridian_control::copy_origin::CopyOrigin;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
@@ -230,7 +231,8 @@ async fn copy(node: &Archive, vault: &str, backup: &BackupRecord) -> Result<(), 
         return Err(target.gone(name).into());
     }
     if !stored.contains(&meta_name) {
-        target.put(&meta_name, TableMeta { at_ms: backup.at_ms, ..meta }.encode()).await?;
+        let own = CopyOrigin::of(backup).added_to(meta.own.clone(), node.feature_level());
+        target.put(&meta_name, TableMeta { at_ms: backup.at_ms, own, ..meta }.encode()).await?;
     }
     verify(target, backup.at_ms).await.map_err(CopyError::Incomplete)
 }
