@@ -15,6 +15,7 @@ use crate::types::{
     LeftItemsRequest, MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, RewindRequest,
     ShareReadsRequest, TableSplitRequest, UpdateTriggerRequest, WaiveRequest,
 };
+use crate::types::{DescriptionsQuery, RecoverKinesisRequest, RecoverStrongRequest};
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
@@ -130,6 +131,10 @@ pub enum AdminCall {
     VaultContents {
         vault: String,
     },
+    VaultDescriptions(DescriptionsQuery),
+    RecoveredTables,
+    RecoverStrong(Box<RecoverStrongRequest>),
+    RecoverKinesis(Box<RecoverKinesisRequest>),
     Backups,
     CopyBackup(CopyBackupRequest),
     Triggers,
@@ -378,6 +383,8 @@ impl AdminCall {
             | AdminCall::Comparisons { keys: false }
             | AdminCall::Archived
             | AdminCall::VaultContents { .. }
+            | AdminCall::VaultDescriptions(_)
+            | AdminCall::RecoveredTables
             | AdminCall::Backups
             | AdminCall::BackupPlans
             | AdminCall::Triggers
@@ -393,6 +400,8 @@ impl AdminCall {
             | AdminCall::Dump { .. }
             | AdminCall::Entries { .. }
             | AdminCall::Rewrap { .. }
+            | AdminCall::RecoverStrong(_)
+            | AdminCall::RecoverKinesis(_)
             | AdminCall::CopyBackup(_)
             | AdminCall::ApplyPlan(_)
             | AdminCall::ChangeTrigger(_)

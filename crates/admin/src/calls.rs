@@ -195,6 +195,14 @@ routes! {
     drop_table(): POST "/admin/table/drop", DropRequest => Dropped;
     /// The tables and backups in the object store, of all clusters and regions.
     archive(): GET "/admin/archive", ArchiveQuery => Archive;
+    /// What the regions of a cluster last recorded in a vault about their tables and settings.
+    vault_descriptions(): GET "/admin/recovery/descriptions", DescriptionsQuery => VaultDescriptions;
+    /// The tables of the node's region, with the copies in vaults from which they were restored.
+    recovered_tables(): GET "/admin/recovery/tables" => RecoveredTables;
+    /// Makes a table strong that was restored from a vault. Repeat it to follow the progress. Requires feature level 4.
+    recover_strong_table(): POST "/admin/recovery/strong", RecoverStrongRequest => StrongConversion;
+    /// Gives a table a disabled Kinesis destination, or enables it. Requires feature level 4.
+    recover_kinesis(): POST "/admin/recovery/kinesis", RecoverKinesisRequest => Empty;
     /// The user backups of the node's region, with their plans and copies.
     backups(): GET "/admin/backups" => Backups;
     /// Starts copying a backup to a vault.

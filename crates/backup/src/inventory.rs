@@ -125,7 +125,10 @@ impl Archive {
     /// Everything that somebody's archive holds: tables, then backups, by number.
     #[boxed]
     pub async fn archived(&self, owner: &ArchiveOwner) -> Result<Vec<InventoryEntry>, ObjectError> {
-        let read = stream::iter(self.archived_subjects(owner).await?).map(|subject| async move {
+        let mut subjects = self.archived_subjects(owner).await?;
+        // In a vault, its meta objects describe the region.
+        subjects.retain(|subject| *subject != Subject::REGION);
+        let read = stream::iter(subjects).map(|subject| async move {
             let Some(objects) = self.objects_in(owner.clone(), subject) else { return Ok(None) };
             let content = match owner.vault {
                 Some(_) => copy_content(&objects).await,

@@ -20,6 +20,7 @@ mod recovery;
 mod startup;
 pub mod streams;
 mod throughput;
+mod vault_descriptions;
 
 pub use auth::known_keys::KnownKeys;
 pub use meridian_delivery::destination::{CallError, Destination, Endpoint};

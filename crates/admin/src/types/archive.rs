@@ -44,6 +44,12 @@ pub struct Archived {
     /// The attribute by which the table's items expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_to_live: Option<String>,
+    /// The id of the table of a copy in a vault. Absent if the copy was made below feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_id: Option<u64>,
+    /// The time up to which such a copy has the writes of every region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_ms: Option<u64>,
     /// Why it cannot be read.
     pub error: Option<String>,
 }

@@ -29,6 +29,7 @@ mod tasks;
 mod top;
 mod triggers;
 mod untimed_faults;
+mod vault_recovery;
 
 pub use archive::*;
 pub use backups::*;
@@ -52,3 +53,4 @@ pub use tasks::*;
 pub use top::*;
 pub use triggers::*;
 pub use untimed_faults::*;
+pub use vault_recovery::*;

@@ -8,6 +8,7 @@ use crate::restore::sources::no_archive;
 use crate::store::is_denied;
 use meridian_admin::types::{Archive, Archived, ArchivedKind, RewrapFailure, Rewrapped};
 use meridian_base::boxed;
+use meridian_control::copy_origin::CopyOrigin;
 use meridian_control::region::ArchiveOwner;
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
@@ -68,6 +69,7 @@ fn shown(one: &InventoryEntry) -> Archived {
         Err(why) => (None, Some(why)),
     };
     let times = content.and_then(|content| content.times);
+    let origin = content.and_then(|content| CopyOrigin::in_settings(&content.meta.own));
     Archived {
         cluster: one.owner.cluster.clone(),
         region: one.owner.region.clone(),
@@ -79,6 +81,8 @@ fn shown(one: &InventoryEntry) -> Archived {
         latest: times.map(|times| time(times.latest_ms)),
         latest_ms: times.map(|times| times.latest_ms),
         time_to_live: content.and_then(|it| TableDefinition::decode(&it.meta.definition).ok()?.ttl),
+        table_id: origin.map(|it| it.table.0),
+        complete_ms: origin.map(|it| it.complete_ms),
         error: error.cloned(),
     }
 }

@@ -14,6 +14,7 @@
 
 pub mod checks;
 pub mod copier;
+pub mod descriptions;
 pub mod error;
 
 use crate::archive::Archive;

@@ -12,6 +12,7 @@ pub mod table_findings;
 pub mod table_routes;
 pub mod table_swap;
 pub mod tasks;
+mod vault_recovery;
 
 use crate::admin::entries::index_entries;
 use crate::admin::inspect::digests;
@@ -123,6 +124,16 @@ impl AdminBackend for Node {
             AdminCall::Archived => self.restores.list_archive(None).await?.to_json(),
             AdminCall::VaultContents { vault } => {
                 self.restores.list_archive(Some(vault)).await?.to_json()
+            }
+            AdminCall::VaultDescriptions(query) => {
+                self.archive.cluster_descriptions(&query.vault, &query.cluster).await?.to_json()
+            }
+            AdminCall::RecoveredTables => vault_recovery::tables(self).await?.to_json(),
+            AdminCall::RecoverStrong(request) => {
+                vault_recovery::make_strong(self, *request).await?.to_json()
+            }
+            AdminCall::RecoverKinesis(request) => {
+                vault_recovery::change_kinesis(self, *request).await.map(|()| Empty {})?.to_json()
             }
             AdminCall::Backups => plans::list_backups(&self.plans).to_json(),
             AdminCall::CopyBackup(request) => plans::copy(&self.plans, request).await?.to_json(),

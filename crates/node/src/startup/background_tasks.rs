@@ -7,6 +7,7 @@ use crate::auth::identities;
 use crate::encryption::rewrite;
 use crate::node::Node;
 use crate::streams::EnableRollover;
+use crate::vault_descriptions::Describer;
 use meridian_backup::backups::cleaner::Cleaner;
 use meridian_backup::backups::expirer::Expirer;
 use meridian_backup::backups::manifests::Manifests;
@@ -122,6 +123,7 @@ fn start_region_tasks(node: &Arc<Node>) {
     node.spawn_region_task("restore tests", &node.plans, RestoreTests::new);
     node.spawn_region_task("restore jobs", &node.restores, RestoreJobs::new);
     node.spawn_region_task("vault copies", archive, Copier::new);
+    node.spawn_region_task("vault descriptions", archive, Describer::new);
     let steps = JobSteps::default();
     let (watched, of_rewinds) = (steps.clone(), steps.clone());
     node.spawn_region_task("rewinds", node, move |node| {

@@ -99,6 +99,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "trigger metrics",
         "vault checks",
         "vault copies",
+        "vault descriptions",
         "wake",
         "finalization",
         "global planner",

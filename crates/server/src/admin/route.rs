@@ -8,13 +8,13 @@ use meridian_admin::backend::{
     AdminCall, ArchivedSource, IdentityCall, RestoreKind, RewindCall, TriggerCall,
 };
 use meridian_admin::notice::Notices;
-use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
     AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
     FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
     RemovePlanRequest, RemoveRegionRequest, RestoreJobId, RestoreRequest, RewrapRequest,
     SetRpoRequest, SplitRequest, SwapRequest, UntimedFaults,
 };
+use meridian_admin::types::{CancelRequest, DescriptionsQuery};
 use meridian_admin::{Body, InvalidBody};
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::AdminPermission;
@@ -95,6 +95,13 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "archive"] => query
             .text("vault")
             .map_or(AdminCall::Archived, |vault| AdminCall::VaultContents { vault }),
+        ["admin", "recovery", "descriptions"] => {
+            let named = query.text("vault").zip(query.text("cluster"));
+            let (vault, cluster) =
+                named.ok_or_else(|| invalid("`vault` and `cluster` are required"))?;
+            AdminCall::VaultDescriptions(DescriptionsQuery { vault, cluster })
+        }
+        ["admin", "recovery", "tables"] => AdminCall::RecoveredTables,
         ["admin", "triggers"] => AdminCall::Triggers,
         ["admin", "backups"] => AdminCall::Backups,
         ["admin", "backup-plans"] => AdminCall::BackupPlans,
@@ -161,6 +168,12 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
         }
         ["admin", "triggers", "delete"] => {
             AdminCall::ChangeTrigger(Box::new(TriggerCall::Delete(Body::from_json(body)?)))
+        }
+        ["admin", "recovery", "strong"] => {
+            AdminCall::RecoverStrong(Box::new(Body::from_json(body)?))
+        }
+        ["admin", "recovery", "kinesis"] => {
+            AdminCall::RecoverKinesis(Box::new(Body::from_json(body)?))
         }
         ["admin", "backups", "copy"] => AdminCall::CopyBackup(Body::from_json(body)?),
         ["admin", "backup-plans", "preview"] => {

@@ -19,4 +19,5 @@ mod rewinds;
 pub(crate) mod sizing;
 pub(crate) mod splits;
 pub(crate) mod store_faults;
+mod vault_descriptions;
 pub(crate) mod vaults;

@@ -145,12 +145,12 @@ async fn a_copy_is_reported_only_while_the_vault_has_it() {
     assert_eq!(copies(&node).await, [backup.0]);
     vault.set(Fault::None);
 
-    let all = vault.names("").await;
+    let all = vault.names_in_copies("").await;
     let chunks = vault.names("/base/").await;
     vault.lose(chunks.iter().find(|it| it.as_ref().ends_with("/000000")).unwrap()).await;
     request_copy(&node, backup).await;
     eventually("the copy is complete again", &is_copied).await;
-    assert_eq!(vault.names("").await, all);
+    assert_eq!(vault.names_in_copies("").await, all);
 
     drop(node);
     let mut lost = Vec::new();

@@ -45,7 +45,7 @@ pub async fn cancel(stage: &Stage, phase: CopyPhase) -> String {
     vault.set(Fault::Rejects(rejected));
     request_copy(node, backup).await;
     if phase != CopyPhase::Queued {
-        eventually("it has objects", async || !vault.names(last).await.is_empty()).await;
+        eventually("it has objects", async || !vault.names_in_copies(last).await.is_empty()).await;
     }
     if phase == CopyPhase::AwaitingCleanup {
         let id = running(node, Kind::CopyBackup).await.id;
@@ -79,7 +79,8 @@ pub async fn await_withdrawal(stage: &Stage, backup: BackupId) {
 pub async fn await_empty_vault(stage: &Stage) {
     // A new leader deletes the objects again, as the copier does when no upload can be in flight.
     change_leader(&stage.nodes(), super::REGION).await;
-    eventually("the vault is empty", async || stage.vault.names("").await.is_empty()).await;
+    eventually("the vault is empty", async || stage.vault.names_in_copies("").await.is_empty())
+        .await;
 }
 
 /// Cancels a copy whose completion the region does not know of. The vault must be unavailable.
@@ -109,7 +110,7 @@ async fn late_uploads_of_a_cancelled_copy_are_deleted_unless_they_complete_it() 
     }
     eventually("they are copied", async || all.iter().all(|it| is_copied(*it))).await;
     let (complete, repeated, deleted) = (all[0], all[1], all[2]);
-    let (metas, uploads) = (vault.names("/meta").await, vault.puts("/base/"));
+    let (metas, uploads) = (vault.names_in_copies("/meta").await, vault.puts("/base/"));
     let folders = metas.iter().map(|it| it.as_ref().split_once("meta").unwrap().0);
     let folders = Vec::from_iter(folders);
     let mut late = Vec::new();
@@ -172,7 +173,7 @@ async fn a_cancelled_copy_keeps_its_data_key_while_the_vault_keeps_its_items() {
     vault.deny_deletion("/base/");
     request_copy(node, backup).await;
     eventually("it has objects", async || !vault.names("/watermark").await.is_empty()).await;
-    let keys = vault.names("/keys").await;
+    let keys = vault.names_in_copies("/keys").await;
     assert!(!keys.is_empty());
 
     let id = running(node, Kind::CopyBackup).await.id;
@@ -187,6 +188,6 @@ async fn a_cancelled_copy_keeps_its_data_key_while_the_vault_keeps_its_items() {
     region.pass(LATE_UPLOADS_MS).await;
     eventually("it is cleaned", async || record(node, backup).unwrap().aborted_copies.is_empty())
         .await;
-    assert_eq!(vault.names("/keys").await, keys);
+    assert_eq!(vault.names_in_copies("/keys").await, keys);
     region.stop().await;
 }

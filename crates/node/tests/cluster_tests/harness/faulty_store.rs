@@ -81,6 +81,13 @@ impl FaultyStore {
         names
     }
 
+    /// The same among the objects of a vault's copies, which leaves out the descriptions of regions.
+    pub async fn names_in_copies(&self, part: &str) -> Vec<Path> {
+        let mut names = self.names(part).await;
+        names.retain(|name| name.as_ref().contains("/backups/"));
+        names
+    }
+
     /// How often an object was asked for.
     pub fn reads(&self, name: &Path) -> u32 {
         self.reads.lock().unwrap().get(name).copied().unwrap_or_default()
