@@ -128,6 +128,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// The nodes of one region.
+    pub(super) fn of_region(&self, region: &str) -> anyhow::Result<Cluster> {
+        let mut narrowed = self.clone();
+        narrowed.narrow(region).map(|()| narrowed)
+    }
+
     /// Whether the nodes of a region are asked, according to the cluster file.
     pub(super) fn lists(&self, region: &str) -> bool {
         self.regions.iter().any(|(name, _)| name == region)

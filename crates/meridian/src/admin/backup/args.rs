@@ -64,6 +64,50 @@ pub enum ArchiveCommand {
     },
     /// Recreate every table of a lost region, with all settings, under its own name.
     Rebuild(RebuildArgs),
+    /// Recover a lost cluster from its vault: tables, replicas and routes, and paused triggers and plans.
+    Recover(RecoverArgs),
+}
+
+/// Arguments of `admin archive recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Name of the vault in the configuration of the nodes.
+    #[arg(long, value_name = "NAME")]
+    pub vault: String,
+    /// The id of the lost cluster, if the vault has copies of several.
+    #[arg(long, value_name = "CLUSTER")]
+    pub from_cluster: Option<String>,
+    /// Let this cluster's region NEW take the place of the region LOST. Several can have the same NEW.
+    #[arg(long, value_name = "LOST=NEW", value_parser = pair)]
+    pub map_region: Vec<(String, String)>,
+    /// Recover only these tables, and no plans.
+    #[arg(long, value_name = "NAME", conflicts_with = "exclude")]
+    pub table: Vec<String>,
+    /// Leave out these tables.
+    #[arg(long, value_name = "NAME")]
+    pub exclude: Vec<String>,
+    /// Of several tables named NAME, recover that of the lost REGION.
+    #[arg(long, value_name = "NAME=REGION", value_parser = pair)]
+    pub choose: Vec<(String, String)>,
+    /// Resume the triggers, Kinesis destinations and plans that a recovery left paused. Restores nothing.
+    #[arg(long)]
+    pub resume: bool,
+    /// Only show what would be done.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl RecoverArgs {
+    pub fn selects(&self, table: &str) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|name| name == table);
+        (self.table.is_empty() || is_in(&self.table)) && !is_in(&self.exclude)
+    }
+}
+
+fn pair(text: &str) -> Result<(String, String), String> {
+    let both = text.split_once('=').filter(|(left, right)| !left.is_empty() && !right.is_empty());
+    let (left, right) = both.ok_or("write two names with `=` between them")?;
+    Ok((left.to_owned(), right.to_owned()))
 }
 
 /// Arguments of `admin archive rebuild`.

@@ -5,6 +5,7 @@
 pub(super) mod args;
 mod copy;
 mod rebuild;
+mod recover;
 pub(super) mod restore;
 mod restore_jobs;
 mod verify;

@@ -1,7 +1,7 @@
 //! `admin restore` and `admin archive`: tables that are filled from an archive.
 
 use super::args::{ArchiveCommand, RestoreArgs, SourceArgs};
-use super::{rebuild, restore_jobs};
+use super::{rebuild, recover, restore_jobs};
 use crate::admin::ask::{self, Cluster};
 use crate::output;
 use anyhow::{bail, ensure};
@@ -13,6 +13,7 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, ErrorCode, calls};
 use meridian_control::feature_level::Feature;
+use meridian_control::time::iso_label;
 use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -174,6 +175,9 @@ pub(in crate::admin) async fn archive(
                 crate::admin::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut)
             {
                 row.remove("latest_ms");
+                if let Some(ms) = row.shift_remove("complete_ms").and_then(|it| it.as_u64()) {
+                    row.insert("complete_at".to_owned(), json!(format!("{}Z", iso_label(ms))));
+                }
             }
             Ok(listed)
         }
@@ -196,5 +200,6 @@ pub(in crate::admin) async fn archive(
             Ok(answer)
         }
         ArchiveCommand::Rebuild(args) => rebuild::run(cluster.only()?, args, shell).await,
+        ArchiveCommand::Recover(args) => recover::run(cluster, args, shell).await,
     }
 }

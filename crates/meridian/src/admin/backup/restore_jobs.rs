@@ -37,14 +37,22 @@ pub(super) async fn run(
     cluster: &Cluster,
     request: &RestoreJobRequest,
 ) -> anyhow::Result<RestoreJob> {
-    let mut job =
-        cluster.change(&calls::start_restore_job(request), None).await.map_err(with_hint)?;
+    let job = cluster.change(&calls::start_restore_job(request), None).await.map_err(with_hint)?;
     if job.continued {
         eprintln!("an earlier command has started this operation; its outcome follows");
     }
+    wait(cluster, job, request.purpose).await
+}
+
+/// Like [`run`], for a job that has been started.
+pub(super) async fn wait(
+    cluster: &Cluster,
+    mut job: RestoreJob,
+    purpose: RestorePurpose,
+) -> anyhow::Result<RestoreJob> {
     let bar = progress_bar();
     let is_deleting_scratch = |table: &RestoredTable| {
-        request.purpose == RestorePurpose::Verify && table.status == Some(TableState::Deleting)
+        purpose == RestorePurpose::Verify && table.status == Some(TableState::Deleting)
     };
     while job.state == OperationState::Running || job.tables.iter().any(is_deleting_scratch) {
         tokio::time::sleep(POLL_INTERVAL).await;
