@@ -65,7 +65,7 @@ def get(url):
     parts = urllib.parse.urlparse(url)
     connection = http.client.HTTPConnection(parts.netloc, timeout=5)
     try:
-        connection.request("GET", parts.path)
+        connection.request("GET", parts._replace(scheme="", netloc="").geturl())
         answer = connection.getresponse()
         body = answer.read().decode()
         if answer.status != 200:

@@ -34,6 +34,7 @@ use crate::safety::{cleanup, preflight};
 use crate::scenario::{Scenario, Workload, chaos, file, presets};
 use crate::trials::stage::{POOL_KEYS, Stage};
 use crate::trials::{node_loss, region_trial, transactions, user_workload};
+use crate::vault_recovery;
 use crate::workload::load::Writers;
 use crate::workload::record::Clock;
 use crate::workload::user_command::UserCommand;
@@ -68,6 +69,11 @@ pub async fn run(args: DrillArgs, shell: Shell) -> anyhow::Result<ExitCode> {
             let directory = args.report.clone();
             history::keep(&directory)?;
             return conclude(&restore::run(args, &shell).await?, &directory, &shell);
+        }
+        DrillCommand::VaultRecovery(args) => {
+            let directory = args.report.clone();
+            history::keep(&directory)?;
+            return conclude(&vault_recovery::run(args, &shell).await?, &directory, &shell);
         }
         DrillCommand::Growth(args) => {
             let directory = args.report.clone();

@@ -8,6 +8,7 @@ use crate::cli::args::{
 };
 use crate::growth::GrowthArgs;
 use crate::restore::RestoreArgs;
+use crate::vault_recovery::VaultRecoveryArgs;
 
 /// Arguments of `meridian drill`.
 #[derive(Debug, Clone, Args)]
@@ -39,6 +40,8 @@ pub enum DrillCommand {
     /// A faulty application overwrites and deletes half of the items under load, and the table is
     /// restored to the preceding second.
     Restore(RestoreArgs),
+    /// Lose a whole playground with its archive, and recover a new one from its vault.
+    VaultRecovery(VaultRecoveryArgs),
     /// Grow a table under load so that its partitions split, add nodes, then check its items, index, stream, replica
     /// and restore points.
     Growth(GrowthArgs),

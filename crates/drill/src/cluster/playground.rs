@@ -34,6 +34,9 @@ const LOG_FILE: &str = "playground.log";
 /// Ports between the first nodes of two regions.
 const REGION_STRIDE: u16 = 10;
 
+/// The name of a playground's vault.
+pub const VAULT: &str = "offsite";
+
 /// What to start.
 #[derive(Debug, Clone, Default)]
 pub struct Shape {
@@ -47,6 +50,8 @@ pub struct Shape {
     pub engine: Option<String>,
     /// Where the data goes; a temporary folder when absent.
     pub data_dir: Option<PathBuf>,
+    /// Where the vault is; in the data folder when absent.
+    pub vault_dir: Option<PathBuf>,
     /// Partitions of a new table, the server's default when absent.
     pub partitions: Option<u32>,
     /// Bytes a second that restores write at most on each node; 0 for no limit.
@@ -147,6 +152,9 @@ fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Res
         .kill_on_drop(true);
     if let Some(engine) = &shape.engine {
         command.args(["--engine", engine]);
+    }
+    if let Some(folder) = &shape.vault_dir {
+        command.arg("--vault-dir").arg(folder);
     }
     if let Some(partitions) = shape.partitions {
         command.args(["--partitions", &partitions.to_string()]);

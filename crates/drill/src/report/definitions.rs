@@ -112,6 +112,16 @@ rto_ms: The longest time without a completed transaction while the node was away
 rpo_ms: 0 unless application tables had stranded writes: within a region, a missing acknowledged write counts as a violation.
 lost: Violations: a wrong total, no serial order, a missing acknowledged write, or an item that stays held. Must be 0.
 failed: Transactions that were cancelled or certainly had no effect.";
+const VAULT_RECOVERY: &str = "\
+T0: The start of the new, empty playground. Noticing the loss and providing machines come before it.
+rto_ms: From T0 until the recovery has ended and every region has returned an item.
+rpo_ms: Always 0: nothing is written after the backup. In a real loss it is the age of the newest copy.
+rpo_writes: The same as lost.
+lost: Items that are missing or differ, in the region that has the most of them. Must be 0.
+regions_equal: Every region has exactly the items of the lost cluster.
+cluster_start_ms: From T0 until the empty playground was ready.
+recover_ms: The duration of meridian admin archive recover.
+restore_mb_per_s: The size of the items divided by recover_ms.";
 
 impl Report {
     /// The definitions of the figures in this report, by their names in JSON.
@@ -122,6 +132,7 @@ impl Report {
             Kind::Monitor => MONITOR,
             Kind::Restore => RESTORE,
             Kind::Transactions => TRANSACTIONS,
+            Kind::VaultRecovery => VAULT_RECOVERY,
         };
         let general = self.general_definitions();
         let lines = || [own, &general, COMMON].into_iter().flat_map(str::lines);

@@ -136,6 +136,12 @@ impl Report {
                 ("bytes_deviation_percent", "Largest deviation of a node's bytes, in percent"),
             ],
             Kind::Restore => &[RTO, RPO, ("lost", "Items that lack a write"), FAILED],
+            Kind::VaultRecovery => &[
+                RTO,
+                ("cluster_start_ms", "Starting the empty cluster"),
+                ("recover_ms", "Recovering from the vault"),
+                ("lost", "Items missing or different"),
+            ],
             Kind::Transactions => &[RTO, RPO, ("lost", "Violations found"), FAILED, WORKLOAD],
             Kind::Fault | Kind::Monitor => &[
                 RTO,

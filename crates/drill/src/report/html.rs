@@ -71,6 +71,7 @@ fn timelines(report: &Report) -> String {
     let t0 = match report.kind() {
         Kind::Monitor => "the last response before the outage",
         Kind::Growth => "the start of the load",
+        Kind::VaultRecovery => "the start of the new cluster",
         _ => "the start of the fault",
     };
     if report.trials.len() == 1 {

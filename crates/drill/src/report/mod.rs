@@ -115,7 +115,7 @@ impl TrialReport {
 /// A whole drill, or one outage that `meridian monitor` observed.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// For example `region-loss`. `growth`, `restore` and `transactions` have definitions of their own.
+    /// For example `region-loss`. `growth`, `restore`, `transactions` and `vault-recovery` have definitions of their own.
     pub scenario: String,
     pub fault: String,
     /// One sentence about the scenario; may be empty.
@@ -171,6 +171,7 @@ impl Report {
             "growth" => Kind::Growth,
             "restore" => Kind::Restore,
             "transactions" => Kind::Transactions,
+            "vault-recovery" => Kind::VaultRecovery,
             "monitor" => Kind::Monitor,
             _ => Kind::Fault,
         }
@@ -185,6 +186,7 @@ enum Kind {
     Monitor,
     Restore,
     Transactions,
+    VaultRecovery,
 }
 
 /// A time in milliseconds, to a tenth.

@@ -128,6 +128,9 @@ impl Report {
                 )
             }
             Kind::Restore => format!("The restored table was readable after {time}."),
+            Kind::VaultRecovery => {
+                format!("A new cluster served the table in every region after {time}.")
+            }
             Kind::Transactions => format!("The longest pause in transactions was {time}."),
             _ if at(100.0) <= ordinary && failed == 0 => {
                 "Clients were served without an outage, and no request failed.".to_owned()
@@ -154,6 +157,10 @@ impl Report {
             (Kind::Growth, false) => "The checks against the clients' history failed.".into(),
             (Kind::Restore, true) => "Every item was as it had been at the chosen second.".into(),
             (Kind::Restore, false) => "It did not match the clients' history.".into(),
+            (Kind::VaultRecovery, true) => {
+                "It had every item, the routes and the paused plan.".into()
+            }
+            (Kind::VaultRecovery, false) => "It did not match the lost cluster.".into(),
             (Kind::Transactions, true) => "All were atomic and serializable.".into(),
             (Kind::Transactions, false) => "The checks of their history failed.".into(),
             (Kind::Fault | Kind::Monitor, _) if equal => self.writes(lost),

@@ -1,7 +1,7 @@
 //! The report as text for the terminal.
 
-use super::Report;
 use super::figures::count_of;
+use super::{Kind, Report};
 
 impl Report {
     /// The verdict and the statement, then the results, the trials and every figure.
@@ -33,7 +33,9 @@ impl Report {
     pub(super) fn conditions(&self) -> Vec<String> {
         let mut parts = vec![count_of(self.trials.len() as u64, "trial")];
         parts.extend(self.environment.brief());
-        parts.push(format!("{0} writes/s and {0} reads/s", self.rate));
+        if self.kind() != Kind::VaultRecovery {
+            parts.push(format!("{0} writes/s and {0} reads/s", self.rate));
+        }
         parts.extend(self.seed.map(|seed| format!("seed {seed}")));
         parts
     }

@@ -14,7 +14,7 @@
 
 mod args;
 pub mod backups;
-mod bulk;
+pub mod bulk;
 pub mod judge;
 mod lateness;
 pub mod ledger;

@@ -44,6 +44,15 @@ pub async fn read(endpoints: &[String], name: &str, item_bytes: usize) -> anyhow
     scan(endpoints, &request, Some(item_bytes)).await
 }
 
+/// Reads all of a table from the region of the endpoints, even if another one is its write region.
+pub async fn read_local(
+    endpoints: &[String],
+    name: &str,
+    item_bytes: usize,
+) -> anyhow::Result<Table> {
+    scan(endpoints, &json!({ "TableName": name }), Some(item_bytes)).await
+}
+
 /// Reads all entries of a global index that projects only the keys.
 pub async fn read_index(endpoints: &[String], table: &str, index: &str) -> anyhow::Result<Table> {
     scan(endpoints, &json!({ "TableName": table, "IndexName": index }), None).await

@@ -130,7 +130,7 @@ impl Session {
 }
 
 /// Runs `work`. It is not begun, or is cancelled, when the shell command `abort_unless` fails.
-async fn supervise(
+pub async fn supervise(
     work: impl Future<Output = anyhow::Result<()>>,
     abort_unless: Option<&str>,
     interrupts: &mut Interrupts,

@@ -11,6 +11,7 @@ use meridian_base::hex;
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_server::config::{
     ARCHIVE, ArchiveConfig, EngineChoice, KeySource, MasterKeys, NodeConfig, StoreConfig,
+    VaultConfig,
 };
 use meridian_stores as stores;
 use object_store::ObjectStore;
@@ -44,9 +45,21 @@ pub fn make_key(archive: &ArchiveConfig) -> anyhow::Result<()> {
     }
 }
 
+/// Creates the directory of a playground's vault and the key beside it, unless they exist.
+pub fn make_vault(folder: &Path) -> anyhow::Result<VaultConfig> {
+    let failed = || format!("cannot create the vault {}", folder.display());
+    let folder: PathBuf = std::path::absolute(folder).with_context(failed)?.components().collect();
+    meridian_storage::ensure_dir(&folder).with_context(failed)?;
+    let url = url::Url::from_file_path(&folder).ok().with_context(failed)?;
+    let mut key_file = folder.into_os_string();
+    key_file.push(".key");
+    make_key_file(key_file.as_ref())?;
+    Ok(VaultConfig::at_url(url.into(), key_file.into()))
+}
+
 /// Makes a key file, for its owner only, where there is none.
 fn make_key_file(file: &Path) -> anyhow::Result<()> {
-    let failed = || format!("cannot create the archive key {}", file.display());
+    let failed = || format!("cannot create the key {}", file.display());
     if meridian_storage::exists(file)? {
         return Ok(());
     }

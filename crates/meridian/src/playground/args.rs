@@ -25,6 +25,10 @@ pub struct PlaygroundArgs {
     /// The data directory [default: a temporary directory that is deleted on exit].
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
+    /// The directory of the vault `offsite`, whose key is DIR.key. Playgrounds can share it [default: `vault` in the
+    /// data directory].
+    #[arg(long, value_name = "DIR")]
+    pub vault_dir: Option<PathBuf>,
     /// Round-trip time between regions.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,

@@ -297,6 +297,7 @@ mod tests {
             nodes_per_region: None,
             base_port: None,
             data_dir: None,
+            vault_dir: None,
             latency: Duration::ZERO,
             engine: None,
             partitions: None,

@@ -19,7 +19,8 @@ use meridian_client::cluster_file::{Cluster, Node, Region};
 use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_derive::ThreadSafe;
-use meridian_server::config::TlsConfig;
+use meridian_drill::cluster::playground::VAULT as PLAYGROUND_VAULT;
+use meridian_server::config::{TlsConfig, VaultConfig};
 use meridian_server::process::replace_file;
 use meridian_server::router::Router;
 use rustix::process::Signal;
@@ -51,6 +52,7 @@ const ENDS_MAX: usize = 1024;
 #[derive(ThreadSafe)]
 pub(super) struct Supervisor {
     folder: PathBuf,
+    vault: VaultConfig,
     program: PathBuf,
     latency: Duration,
     /// The file of the access keys of clients.
@@ -94,8 +96,10 @@ impl Supervisor {
         let program = std::env::current_exe().context("the path of this binary is unknown")?;
         let (ends, ended) = mpsc::channel(ENDS_MAX);
         let inner = Inner { children: BTreeMap::new(), cluster: None, stopping: false };
+        let vault = args.vault_dir.clone().unwrap_or_else(|| folder.join("vault"));
         let supervisor = Supervisor {
             folder: folder.to_owned(),
+            vault: crate::node::archive::make_vault(&vault)?,
             program,
             latency: args.latency,
             credentials,
@@ -165,6 +169,7 @@ impl Supervisor {
         config.require_access_keys = self.require_access_keys;
         config.restore_bytes_per_s_max = self.restore_bytes_per_s_max;
         config.split_bytes = self.split_bytes;
+        config.vaults = [(PLAYGROUND_VAULT.to_owned(), self.vault.clone())].into();
         config.tls = self.tls(&format!("node-{}", spot.id), Part::Node(spot.id))?;
         let file = folder.join("node.toml");
         replace_file(&file, config.to_toml().as_bytes())

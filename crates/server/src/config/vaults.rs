@@ -4,7 +4,7 @@
 
 use super::field::{Field, Reading};
 use super::master_key::{self, KeySettings, MasterKeys, RawKeys};
-use super::stores::{self, ArchiveConfig, StoreConfig, StoreKinds};
+use super::stores::{self, ArchiveConfig, StoreConfig, StoreKinds, UrlStore};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,6 +33,14 @@ pub struct VaultConfig {
     pub store: StoreConfig,
     pub keys: MasterKeys,
     pub storage_class: Option<String>,
+}
+
+impl VaultConfig {
+    /// A vault without options, whose only key is in a file.
+    pub fn at_url(url: String, key_file: PathBuf) -> Self {
+        let store = StoreConfig::Url(UrlStore { url, options: BTreeMap::new() });
+        VaultConfig { store, keys: MasterKeys::in_file(key_file, KEYS), storage_class: None }
+    }
 }
 
 fn is_word(text: &str) -> bool {
