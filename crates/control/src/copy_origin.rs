@@ -5,7 +5,7 @@
 //! Tested by `tests/vault_recovery.rs`.
 
 use crate::feature_level::{Feature, FeatureLevel};
-use crate::region::{BackupRecord, RegionState};
+use crate::region::BackupRecord;
 use crate::stored;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,5 @@ impl CopyOrigin {
     pub fn in_settings(settings: &[u8]) -> Option<Self> {
         let mut members: Map<String, Value> = stored::decode(settings).ok()?;
         serde_json::from_value(members.remove(MEMBER)?).ok()
-    }
-}
-
-impl RegionState {
-    /// The number of the last backup that began in this region.
-    pub fn last_backup(&self) -> u64 {
-        self.last_backup
     }
 }

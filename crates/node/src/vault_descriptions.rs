@@ -165,7 +165,7 @@ fn describe(node: &Archive, global: &GlobalState, region: &RegionState) -> Regio
     RegionDescription {
         region: node.own_archive().map(|own| own.region).unwrap_or_default(),
         at_ms: node.options.clock.now_ms(),
-        last_backup: region.last_backup(),
+        last_backup: region.last_backup().0,
         tables: tables.map(|it| table(it)).collect(),
         revision: global.revision(),
         cluster: ClusterDescription {

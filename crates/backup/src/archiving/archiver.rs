@@ -21,7 +21,7 @@ use crate::archiving::description::Description;
 use crate::archiving::log::{Interrupted, LogWriter};
 use crate::archiving::maintenance::{Kept, Maintenance, keep_from_ms, offered_ms};
 use crate::archiving::readback::{begin_history, close_gaps, repair_log};
-use crate::objects::{ObjectError, Objects, extent, note_damaged};
+use crate::objects::{MARKER_MS, ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
 use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
 use meridian_base::{Position, closable_ms};
@@ -146,6 +146,7 @@ impl Archiver {
         // Before that, the change log lacks its end and the cursor may be outdated.
         self.hosted.barrier.pass().await?;
         self.hosted.ensure_consumer(Consumer::Archive).await?;
+        self.await_collection().await?;
         let cursor = self.cursor().ok_or(Refused::Retry)?;
         let inherited = tokio::select! {
             biased;
@@ -238,6 +239,18 @@ impl Archiver {
                 rt::sleep_until(due).await;
             }
         }
+    }
+
+    /// Waits for a collection that began while recovery was disabled, because it may delete what this would continue.
+    async fn await_collection(&self) -> Result<(), ObjectError> {
+        let now_ms = || self.node.options.clock.now_ms();
+        // Twice, for the difference between clocks.
+        while now_ms() < self.recovery.since_ms + 2 * MARKER_MS
+            && self.objects.is_being_collected(now_ms()).await?
+        {
+            rt::sleep(INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Where to go on: after what the store holds, or with a new base.

@@ -6,14 +6,15 @@
 //! # Invariants
 //!
 //! - A pin is deleted only if the region has deleted its backup and the store lacks its manifest.
-//! - A history is deleted under a marker that keeps new backups from choosing its objects.
+//! - A history is deleted under a marker that keeps new backups and new archivers from choosing its objects.
 //! - Data keys are deleted last, and only when no pin remains.
 //!
 //! Tested by `tests.rs` and `cluster_tests/backup/manifests.rs`.
 
-use crate::archiving::maintenance::{DAY_MS, expire, expire_parents, keep_from_ms, offered_ms};
-use crate::objects::{ObjectError, Objects, as_put};
+use crate::archiving::maintenance::{expire, expire_parents, keep_from_ms, offered_ms};
+use crate::objects::{MARKER_MS, ObjectError, Objects, as_put};
 use crate::restore::reading::PARTITIONS_AT_ONCE;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, is_pinned};
 use meridian_base::{BackupId, PartitionId, TableId};
@@ -25,9 +26,8 @@ use std::time::Duration;
 
 /// The longest recovery period, which applies if the archive does not tell.
 const DAYS_MAX: u32 = 35;
-/// A collection is abandoned after this time, so that its marker can expire.
-const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-const MARKER_KEPT_MS: u64 = DAY_MS;
+/// Deletions under a marker stop after this time, so that it can expire. A later collection continues them.
+const DELETION_TIMEOUT: Duration = Duration::from_millis(MARKER_MS / 3);
 
 /// What needs the objects of a table, according to the state of its region.
 #[derive(Debug, Clone, Default)]
@@ -77,27 +77,34 @@ pub(super) enum Scope {
     Unarchived,
 }
 
-/// Returns false if a pending backup has prevented a part of it.
+/// Deletes the history of a table whose region no longer exists, except for what the manifests in the store need.
+pub(crate) async fn discard(objects: &Objects, now_ms: u64) -> Result<bool, ObjectError> {
+    let users =
+        Users { now_ms, is_discarded: true, last_backup: BackupId(u64::MAX), ..Users::default() };
+    collect(objects, &users, Scope::AllPartitions, Box::pin(async { true })).await
+}
+
+/// Returns false if a part of it must be repeated later. `recheck` tells whether the table's recovery setting is still
+/// that of `users`. It is awaited once the marker is stored.
 pub(super) async fn collect(
     objects: &Objects,
     users: &Users,
     scope: Scope,
+    recheck: BoxFuture<'_, bool>,
 ) -> Result<bool, ObjectError> {
-    rt::timeout(TIMEOUT, run(objects, users, scope)).await.map_err(|_| ObjectError::Silent)?
-}
-
-async fn run(objects: &Objects, users: &Users, scope: Scope) -> Result<bool, ObjectError> {
+    let began = rt::now();
+    let now_ms = || users.now_ms + began.elapsed().as_millis() as u64;
     delete_stale_markers(objects, users).await?;
     // Before the lineage, which then has the split of every child among them.
     let stored = objects.partitions().await?;
+    delete_stale_pins(objects, users, &stored).await?;
     let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
     if users.is_discarded && !is_needed {
         // This reads no object, and so needs no key.
-        delete_stale_pins(objects, users, &stored).await?;
-        return delete_histories(objects, &stored, true, users.now_ms).await;
+        return delete_histories(objects, &stored, true, (now_ms, recheck)).await;
     }
     let meta = as_put(objects.meta(u64::MAX).await)?;
-    let is_described = meta.is_ok();
+    let (is_described, has_expired) = (meta.is_ok(), matches!(meta, Ok(None)));
     let map = meta.ok().flatten().map(|meta| meta.partitions).unwrap_or_default();
     let lineage = objects.whole_lineage(&map).await?.filter(|_| is_described);
     let related = lineage.iter().flat_map(|it| it.leaves().chain(it.parents()));
@@ -108,8 +115,6 @@ async fn run(objects: &Objects, users: &Users, scope: Scope) -> Result<bool, Obj
     if scope == Scope::Unarchived && users.recovery.is_some() && former.is_empty() {
         return Ok(true);
     }
-    let visited = if scope == Scope::Unarchived { &former } else { &stored };
-    delete_stale_pins(objects, users, visited).await?;
 
     let days = recovery_days(objects, users).await?;
     let period = Recovery { days, since_ms: 0 };
@@ -118,7 +123,11 @@ async fn run(objects: &Objects, users: &Users, scope: Scope) -> Result<bool, Obj
     let asked = rt::now();
     let marks = each(&former, |id| async move {
         // A damaged watermark may be a recent one.
-        let mark = as_put(objects.watermark_since(id, asked).await)?;
+        let mark = as_put(match has_expired {
+            // The bundles can outlast a history.
+            true => objects.own_watermark(id).await,
+            false => objects.watermark_since(id, asked).await,
+        })?;
         Ok(mark.map_or(Some(u64::MAX), |mark| mark.map(|it| it.commit_ms)))
     });
     let marks = marks.await?;
@@ -141,7 +150,7 @@ async fn run(objects: &Objects, users: &Users, scope: Scope) -> Result<bool, Obj
     let ended = Vec::from_iter(ended.into_iter().map(|(id, _)| id));
     Ok(expired.into_iter().all(|is_done| is_done)
         & (is_last || expire_parents(objects, &map, map_ms).await?)
-        & delete_histories(objects, &ended, is_last, users.now_ms).await?)
+        & delete_histories(objects, &ended, is_last, (now_ms, recheck)).await?)
 }
 
 async fn each<T: Copy + Send + Sync, R: Send, F: Future<Output = Result<R, ObjectError>> + Send>(
@@ -174,7 +183,7 @@ async fn delete_stale_markers(objects: &Objects, users: &Users) -> Result<(), Ob
         ObjectName::Pending { backup, .. } => {
             backup <= users.last_backup && users.manifests.get(&backup) != Some(&true)
         }
-        ObjectName::Deleting { at_ms } => at_ms.saturating_add(MARKER_KEPT_MS) < users.now_ms,
+        ObjectName::Deleting { at_ms } => at_ms.saturating_add(MARKER_MS) < users.now_ms,
         _ => false,
     });
     objects.delete(&markers).await
@@ -207,7 +216,7 @@ async fn delete_histories(
     objects: &Objects,
     partitions: &[PartitionId],
     is_last: bool,
-    now_ms: u64,
+    (now_ms, recheck): (impl Fn() -> u64, BoxFuture<'_, bool>),
 ) -> Result<bool, ObjectError> {
     let listed = each(partitions, |id| async move {
         let listed = objects.list(&ObjectName::partition_prefix(id)).await?;
@@ -230,21 +239,20 @@ async fn delete_histories(
         return Ok(true);
     }
     // Two collections must not share a marker.
-    let marker = ObjectName::Deleting { at_ms: now_ms + rt::random_below(60_000) };
-    objects.put_marker(&marker).await?;
-    let mut is_done = objects.list("pending").await?.is_empty();
-    if is_done {
+    let marker = ObjectName::Deleting { at_ms: now_ms() + rt::random_below(60_000) };
+    let deletion = async {
+        objects.put_marker(&marker).await?;
+        if !recheck.await || !objects.list("pending").await?.is_empty() {
+            return Ok(false);
+        }
         // So that no reader relies on the rest.
-        objects
-            .delete(&Vec::from_iter(
-                partitions.iter().map(|&partition| ObjectName::Watermark { partition }),
-            ))
-            .await?;
-    }
-    for (id, names, _) in listed {
-        is_done = is_done && objects.delete_unpinned(id, names).await?;
-    }
-    if is_done {
+        let watermarks = partitions.iter().map(|&partition| ObjectName::Watermark { partition });
+        objects.delete(&Vec::from_iter(watermarks)).await?;
+        for (id, names, _) in listed {
+            if !objects.delete_unpinned(id, names).await? {
+                return Ok(false);
+            }
+        }
         objects.delete(&common).await?;
         if !keys.is_empty() {
             let pins = each(&objects.partitions().await?, |id| objects.pins(id)).await?;
@@ -252,7 +260,11 @@ async fn delete_histories(
                 objects.delete(&keys).await?;
             }
         }
-    }
+        Ok::<_, ObjectError>(true)
+    };
+    // After an error the marker stays, because a deletion may still be in flight.
+    let is_done =
+        rt::timeout(DELETION_TIMEOUT, deletion).await.map_err(|_| ObjectError::Silent)??;
     objects.delete(&[marker]).await?;
     Ok(is_done)
 }

@@ -67,17 +67,13 @@ impl ManifestWriter<'_> {
             .await?;
         let outcome = self.store().await;
         if !matches!(outcome, Err(ManifestError::Object(_))) {
-            let mut markers = self.objects.list("pending").await?;
-            markers.retain(|name| {
-                matches!(*name, ObjectName::Pending { backup, term } if backup == self.backup && term <= self.term)
-            });
-            self.objects.delete(&markers).await?;
+            self.objects.end_pending(self.backup, self.term).await?;
         }
         outcome
     }
 
     async fn store(&self) -> Result<(), ManifestError> {
-        if !self.objects.list("deleting").await?.is_empty() {
+        if self.objects.is_being_collected(self.meta.at_ms).await? {
             return Err(unsuitable("an earlier history of the table is being deleted"));
         }
         let history = self.objects.history(self.meta.at_ms, &KeyRange::full()).await?;
@@ -122,7 +118,6 @@ impl ManifestWriter<'_> {
     async fn plan(&self, part: &Part) -> Result<Vec<Pin>, ManifestError> {
         let (partition, at_ms) = (part.partition, self.meta.at_ms);
         let (listings, sizes) = self.list(part).await?;
-        // A parent that has not reported has read back all its history before its children could.
         let verified = self.verified.get(&partition);
         let watermark = verified.map(|it| Watermark {
             partition,
@@ -132,7 +127,9 @@ impl ManifestWriter<'_> {
         let plans = part.plan(&listings, watermark, (at_ms, at_ms)).map_err(|error| {
             let has_hole =
                 matches!(error, ArchiveError::Missing { .. } | ArchiveError::NoBase { .. });
-            match verified.filter(|_| has_hole) {
+            match verified
+                .filter(|_| has_hole && !listings.iter().any(|it| restarts_after(it, at_ms)))
+            {
                 Some(it) => ManifestError::Damaged {
                     partition,
                     base_min: it.position.max(it.base + 1),
@@ -189,7 +186,8 @@ impl ManifestWriter<'_> {
         if self.damage.get(&partition).is_some_and(|damage| damage.base_min > pin.start.0) {
             return Err(unsuitable(format!("the history of partition {partition} is damaged")));
         }
-        let verified = self.verified.get(&partition).map_or(u64::MAX, |it| it.position);
+        // A parent that has not reported may have given up a damaged segment.
+        let verified = self.verified.get(&partition).map_or(0, |it| it.position);
         for name in unverified(pin, names, Position(verified)) {
             if let Err(error) = as_put(self.objects.must(&name).await)? {
                 return Err(ManifestError::Damaged {
@@ -201,6 +199,13 @@ impl ManifestWriter<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a history restarts after the base backups that are early enough, so that a hole before that is no damage.
+fn restarts_after(listing: &Listing, at_ms: u64) -> bool {
+    let bases = listing.bases.iter().filter(|base| base.commit_ms <= at_ms);
+    let newest = bases.map(|base| base.position).max();
+    listing.names.iter().any(|name| matches!(name, ObjectName::BaseAfterGap { position, .. } if Some(*position) > newest))
 }
 
 /// The segments of a pin that no archiver may have read back: those that end after the verified position, and those

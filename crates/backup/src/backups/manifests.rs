@@ -37,7 +37,8 @@ impl Manifests {
 fn is_due(state: &RegionState, backup: &BackupRecord) -> bool {
     let is_unarchived =
         || state.table_by_id(backup.table).is_some_and(|it| it.own.recovery.is_none());
-    backup.is_manifest() && !backup.is_available() && (backup.is_verified() || is_unarchived())
+    let is_decided = || backup.is_verified() || backup.has_met_damage() || is_unarchived();
+    backup.is_manifest() && !backup.is_available() && is_decided()
 }
 
 #[async_trait]
@@ -80,6 +81,10 @@ async fn attempt(node: &Archive, term: u64, id: BackupId) -> Result<(), String> 
                     .await
                     .map_err(|it| it.to_string())?;
             }
+            // An earlier attempt may have left its marker.
+            if let Some(objects) = node.objects_of(Subject::Table(backup.table)) {
+                objects.end_pending(id, term).await.map_err(|error| error.to_string())?;
+            }
             tracing::info!(backup = id.0, %reason, "a backup cannot share the archive, and copies its table instead");
             ManifestStep::CopyInFull
         }
@@ -95,7 +100,7 @@ async fn write(
     backup: &BackupRecord,
 ) -> Result<(), ManifestError> {
     let unsuitable = |reason: &str| ManifestError::Unsuitable(reason.to_owned());
-    let table = state.table_by_id(backup.table).filter(|it| !it.awaits_archive_repair());
+    let table = state.table_by_id(backup.table).filter(|_| !backup.has_met_damage());
     let table = table.ok_or_else(|| unsuitable("the table's history is damaged"))?;
     let record = backup.manifest.as_ref().filter(|_| backup.is_verified());
     let record = record.ok_or_else(|| unsuitable("point-in-time recovery was disabled"))?;

@@ -104,6 +104,7 @@ struct World {
     wall: Arc<Wall>,
     master: u8,
     recovery: Option<Recovery>,
+    toggles: Arc<AtomicU64>,
     partitions: Vec<Partition>,
     last_partition: u64,
     items: Items,
@@ -128,6 +129,7 @@ impl World {
             store: Arc::new(ThrottledStore::new(InMemory::new(), config)),
             wall: Arc::new(Wall(AtomicU64::new(20_000 * DAY_MS))),
             master: 1,
+            toggles: Arc::default(),
             recovery: None,
             partitions: vec![Partition { id, range, position: 0, base: 0, log: Vec::new() }],
             last_partition: id.0,
@@ -272,10 +274,15 @@ impl World {
     }
 
     async fn toggle_recovery(&mut self) {
+        self.toggles.fetch_add(1, Relaxed);
         if self.recovery.is_some() {
             self.close().await;
             self.recovery = None;
             return;
+        }
+        // An archiver waits for it.
+        if self.objects().is_being_collected(self.tick()).await.unwrap() {
+            join_all(std::mem::take(&mut self.paused)).await;
         }
         self.recovery = Some(Recovery { days: 2, since_ms: self.tick() });
         for at in 0..self.partitions.len() {
@@ -338,8 +345,12 @@ impl World {
         self.is_disturbed |= pause.is_some();
         let objects = self.objects();
         // A paused task may find a data key that only a later master key opens.
+        let toggles = Arc::clone(&self.toggles);
+        let seen = toggles.load(Relaxed);
+        let recheck = async move { toggles.load(Relaxed) == seen };
         let task = async move {
-            assert!(collect(&objects, &users, scope).await.is_ok() || pause.is_some())
+            let outcome = collect(&objects, &users, scope, Box::pin(recheck)).await;
+            assert!(outcome.is_ok() || pause.is_some());
         };
         self.run(pause, Box::pin(task)).await;
     }
@@ -398,7 +409,7 @@ impl World {
             }
             Step::BackUp { .. } | Step::Delete(..) => {}
             Step::Pass { days } => {
-                // A marker outlasts only a pause of less than a day.
+                // A marker outlasts only a pause of minutes.
                 join_all(std::mem::take(&mut self.paused)).await;
                 self.wall.0.fetch_add(days * DAY_MS, Relaxed);
             }

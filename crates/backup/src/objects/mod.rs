@@ -39,6 +39,7 @@ use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
+pub(crate) use pins::MARKER_MS;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;

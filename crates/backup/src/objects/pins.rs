@@ -9,16 +9,38 @@
 //! Tested by `backups/tests.rs`.
 
 use super::{ObjectError, Objects};
-use crate::store::Retry;
+use crate::store::{Retry, is_denied};
 use meridian_archive::{ObjectName, is_pinned, partition_of};
-use meridian_base::PartitionId;
+use meridian_base::{BackupId, PartitionId};
 use meridian_runtime as rt;
 use object_store::PutMode;
+
+/// How long the marker of a history's deletion is valid.
+pub(crate) const MARKER_MS: u64 = 30 * 60 * 1000;
 
 impl Objects {
     /// Stores an empty object, which needs no data key.
     pub(crate) async fn put_marker(&self, name: &ObjectName) -> Result<(), ObjectError> {
         Ok(self.store.put(&self.path(name), Vec::new(), PutMode::Overwrite, Retry::Once).await?)
+    }
+
+    /// Whether a collection may be deleting a history of the table.
+    pub(crate) async fn is_being_collected(&self, now_ms: u64) -> Result<bool, ObjectError> {
+        let is_valid = |name: &ObjectName| matches!(name, ObjectName::Deleting { at_ms } if now_ms <= at_ms.saturating_add(MARKER_MS));
+        Ok(self.list("deleting").await?.iter().any(is_valid))
+    }
+
+    /// Deletes the pending markers of a backup, up to those of a term.
+    pub(crate) async fn end_pending(&self, of: BackupId, term_max: u64) -> Result<(), ObjectError> {
+        let mut markers = self.list("pending").await?;
+        markers.retain(|name| {
+            matches!(*name, ObjectName::Pending { backup, term } if backup == of && term <= term_max)
+        });
+        match self.delete(&markers).await {
+            // Then there is no deletion that they could delay.
+            Err(ObjectError::Store(error)) if is_denied(&error) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// The partitions that have objects, in any order.

@@ -11,6 +11,7 @@
 //! Tested by `backup_plan/tests`.
 
 use super::Plan;
+use super::Retention;
 use super::{GlobalRuns, Holding};
 use crate::feature_level::Feature;
 use crate::global::{GlobalState, PlanCommand, RegionRecord, RegionStatus, TableReport};
@@ -399,8 +400,30 @@ impl<'a> Planning<'a> {
                     && !self.region.is_backup_read(backup)
             };
             expired.extend(made.into_iter().filter(is_expired).map(|(_, backup)| backup));
+            expired.extend(self.expired_damaged(plan, id, retention, times_ms));
         }
         expired
+    }
+
+    /// The damaged backups of a table that would have expired if they were intact. `times_ms` are those of the others.
+    fn expired_damaged(
+        &self,
+        plan: &Plan,
+        table: TableId,
+        retention: Retention,
+        mut times_ms: BTreeSet<u64>,
+    ) -> Vec<&'a BackupRecord> {
+        let damaged = Vec::from_iter(self.backups_of(table).iter().filter_map(|backup| {
+            let run = backup.run.filter(|run| run.plan == plan.id && backup.damage().is_some())?;
+            Some((self.credible(run.scheduled_ms)?, *backup))
+        }));
+        if damaged.is_empty() {
+            return Vec::new();
+        }
+        times_ms.extend(damaged.iter().map(|(ms, _)| *ms));
+        let kept = retention.kept(&times_ms);
+        let expired = damaged.into_iter().filter(|(ms, _)| !kept.contains(ms));
+        expired.map(|(_, backup)| backup).filter(|it| !self.region.is_backup_read(it)).collect()
     }
 
     pub fn expiry_commands(&self) -> Vec<Command> {

@@ -47,9 +47,12 @@ async fn row(node: &Node, list: &str, task: &str) -> Value {
 async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
         "admission",
+        "archive expiry",
         "backup cleanup",
+        "backup manifests",
         "backup metrics",
         "backup plans",
+        "backup scrub",
         "bundle cleanup",
         "clocks",
         "comparison",

@@ -69,10 +69,15 @@ impl Archiver {
             let (hosted, objects) = (Arc::clone(&self.hosted), Arc::clone(&self.objects));
             let damaged = progress.damaged_base.take();
             let taken = async move {
+                // If only a segment is damaged, the times before it can still be restored.
+                let has_gap = match damaged {
+                    Some(old) if begins_history(&objects, old).await? => {
+                        read_base(&objects, old).await?.is_some()
+                    }
+                    Some(_) | None => false,
+                };
                 let view = BaseBackupView::open(&hosted).await?;
-                if let Some(damaged) = damaged
-                    && begins_history(&objects, damaged).await?
-                {
+                if has_gap {
                     begin_history(&objects, view.end).await?;
                 }
                 let base = view.store(&hosted, &objects).await?;

@@ -358,6 +358,34 @@ fn a_paused_plan_changes_nothing_becomes_overdue_and_catches_up_when_it_is_resum
 }
 
 #[test]
+fn a_damaged_backup_displaces_no_other_and_expires_in_its_time() {
+    use crate::region::{ManifestStep, ScrubFinding, VerifiedHistory};
+    let mut world = world_with(settings(daily(2)));
+    world.days(1, &[0]);
+    let table = world.regions[0].state.tables()["prod-orders"].clone();
+    let (recovery, name) = (LocalChange::Recovery(Some(1)), table.name.clone());
+    world.regions[0].done(Command::ChangeOwn { name, change: recovery, at_ms: world.now_ms });
+    world.now_ms += DAY_MS;
+    let begin = world.begin(0).remove(0);
+    let region = &mut world.regions[0];
+    let Done::Backup(backup) = region.done(begin) else { panic!() };
+    let history = VerifiedHistory { base: 0, position: 0 };
+    let begun = |&partition| ManifestStep::Begun { partition, committed_ms: 0 };
+    let verified = |&partition| ManifestStep::Verified { partition, history };
+    let steps = table.partitions.iter().map(begun).chain(table.partitions.iter().map(verified));
+    for step in steps.chain([ManifestStep::Stored]) {
+        region.done(Command::Backup(BackupCommand::Manifest { backup, step }));
+    }
+    let finding = ScrubFinding::Checked { base_min: 1, errors: vec![(backup.0, "lost".into())] };
+    let (table, partition) = (table.id, table.partitions[0]);
+    region.done(Command::Backup(BackupCommand::Scrubbed { table, partition, finding }));
+    world.days(1, &[0]);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-01", "2027-01-02", "2027-01-03"]);
+    world.days(1, &[0]);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-03", "2027-01-04"]);
+}
+
+#[test]
 fn a_removed_plan_deletes_nothing_even_if_its_name_returns() {
     let mut world = world_with(settings(daily(3)));
     world.days(3, &[0]);

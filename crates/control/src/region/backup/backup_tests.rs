@@ -273,4 +273,5 @@ fn known_damage_names_its_backups_and_no_manifest_builds_on_it() {
     assert!(find(&mut region, ScrubFinding::Checked { base_min: 0, errors: Vec::new() }));
     assert_eq!(region.state.all_backups()[&old].damage(), None);
     assert!(region.state.table_by_id(table).unwrap().archive_damage.is_empty());
+    assert!(!step(&mut region, running, ManifestStep::Stored), "it predates the repair");
 }

@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - Once every partition has reported its time, the point in time changes only if the backup becomes a full one.
-//! - No manifest becomes available while its table has damage that awaits a new base backup.
+//! - No manifest becomes available that was in progress while its table had damage that awaited a new base backup.
 //!
 //! Tested by `backup_tests.rs`.
 
@@ -35,6 +35,9 @@ pub struct ManifestRecord {
     /// For each partition with a damaged or missing object, the first error. [`MANIFEST_ITSELF`] is no partition.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub damage: BTreeMap<PartitionId, String>,
+    /// The table's history was found damaged while the backup was in progress.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_met_damage: bool,
 }
 
 /// Takes the place of a partition in a check of the manifests' own objects.
@@ -107,6 +110,11 @@ impl BackupRecord {
         self.is_manifest() && self.parts.values().all(|part| part.covered_ms > 0)
     }
 
+    /// Whether a manifest must become a full backup.
+    pub fn has_met_damage(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.has_met_damage)
+    }
+
     /// What is wrong with an object that it needs.
     pub fn damage(&self) -> Option<&String> {
         self.manifest.as_ref()?.damage.values().next()
@@ -141,7 +149,7 @@ impl RegionState {
             return Err(Refusal::Stale);
         }
         let table = self.table_by_id(backup.table).ok_or(Refusal::TableNotFound)?;
-        let is_complete = backup.is_verified() && !table.awaits_archive_repair();
+        let is_complete = backup.is_verified() && !backup.has_met_damage();
         let partitions = matches!(step, ManifestStep::CopyInFull).then(|| table.partitions.clone());
         let backup = self.backup_mut(id)?;
         match *step {
@@ -207,6 +215,12 @@ impl RegionState {
                 }
             }
         };
+        if damage != known && damage.is_some_and(|damage| !damage.is_repaired) {
+            let running = self.manifests_of(table).filter(|it| !it.is_available());
+            for id in Vec::from_iter(running.map(|it| it.id)) {
+                self.backup_mut(id)?.manifest.get_or_insert_default().has_met_damage = true;
+            }
+        }
         if damage != known
             && let Ok(table) = self.table_mut(table)
         {

@@ -472,14 +472,14 @@ async fn old_damage_is_named_and_never_restored_and_later_moments_come_back() {
     assert!(*object == newest[0].to_string() && *offset > 0, "{error}");
     faults.is_not_restored("not-restored", at_ms, &newest[0]).await;
     faults.lead_elsewhere().await;
-    // The gap cannot be repaired, so the archive restarts from the current contents of the tables.
+    // The gap cannot be repaired, so the archive continues from the current contents of the table.
     eventually("there are new bases", async || faults.store.names("/end").await.len() >= bases + 2)
         .await;
     faults.write("after").await;
     faults.moment().await;
     faults.is_archived().await;
     let earliest_ms = earliest_ms(faults.node()).await;
-    assert!(earliest_ms > at_ms && earliest_ms < faults.moments[2].0, "{earliest_ms}");
+    assert!(earliest_ms < faults.moments[2].0, "{earliest_ms}");
     faults.compare(2).await;
     let mut chunks = faults.base_chunks().await;
     let chunk = chunks.pop().unwrap();

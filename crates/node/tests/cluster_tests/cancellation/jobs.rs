@@ -18,8 +18,8 @@ use meridian_api::import_export::{exports, imports};
 use meridian_archive::Subject;
 use meridian_base::BackupId;
 use meridian_control::region::{
-    BulkOutput, BulkRequest, ExportOutcome, ExportScope, Failure, ImportCompression, ImportRequest,
-    JobId, LocalChange,
+    BackupCommand, BulkOutput, BulkRequest, Command, ExportOutcome, ExportScope, Failure,
+    ImportCompression, ImportRequest, JobId, LocalChange, ManifestStep,
 };
 use meridian_node::Node;
 use meridian_node::admin::operations::{Kind, cancel_operation};
@@ -28,6 +28,7 @@ use object_store::path::Path;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobPhase {
+    BackupSharing,
     BackupCopying,
     BackupFinishing,
     BackupOfDeletedTable,
@@ -49,7 +50,7 @@ pub async fn check(stage: &Stage, kind: Kind, phase: JobPhase) {
         stage.suspend("exports and imports").await;
     }
     let cancelled = match phase {
-        BackupCopying | BackupFinishing => Some(backup(stage, phase).await),
+        BackupSharing | BackupCopying | BackupFinishing => Some(backup(stage, phase).await),
         BackupOfDeletedTable => last_backup(stage).await,
         VaultCopy(phase) => Some(copies::cancel(stage, phase).await),
         ExportQueued | ExportWriting | ExportWritingChanges => Some(export(stage, phase).await),
@@ -71,14 +72,18 @@ pub async fn object_count(node: &Node, backup: BackupId) -> usize {
 
 async fn backup(stage: &Stage, phase: JobPhase) -> String {
     let node = stage.node();
-    stage.archive.set(Fault::Rejects(if phase == JobPhase::BackupCopying {
-        "base"
-    } else {
-        "watermark"
-    }));
+    stage.archive.set(Fault::Rejects("/backups/"));
     let backup = begin_backup(node, &format!("{phase:?}")).await;
-    let objects_min = if phase == JobPhase::BackupCopying { 1 } else { 4 };
-    eventually("it has objects", async || object_count(node, backup).await >= objects_min).await;
+    if phase != JobPhase::BackupSharing {
+        let step = ManifestStep::CopyInFull;
+        let command = Command::Backup(BackupCommand::Manifest { backup, step });
+        answered(async || node.control.region(&command).await).await.ok();
+        let (rejected, objects_min) =
+            if phase == JobPhase::BackupCopying { ("base", 1) } else { ("watermark", 4) };
+        stage.archive.set(Fault::Rejects(rejected));
+        eventually("it has objects", async || object_count(node, backup).await >= objects_min)
+            .await;
+    }
     let id = stage.cancel(Kind::Backup).await;
     assert!(node.backups().iter().all(|it| it.id != backup));
     stage.assert_no_leftovers().await;

@@ -43,7 +43,9 @@ fn phases(kind: Kind) -> Vec<Phase> {
     let jobs = |all: &[JobPhase]| all.iter().copied().map(Phase::Job).collect();
     let tables = |all: &[TablePhase]| all.iter().copied().map(Phase::Table).collect();
     match kind {
-        Kind::Backup => jobs(&[BackupCopying, BackupFinishing, BackupOfDeletedTable]),
+        Kind::Backup => {
+            jobs(&[BackupSharing, BackupCopying, BackupFinishing, BackupOfDeletedTable])
+        }
         Kind::CopyBackup => jobs(&[Queued, Uploading, Finishing, AwaitingCleanup].map(VaultCopy)),
         Kind::Export => jobs(&[ExportQueued, ExportWriting, ExportWritingChanges]),
         Kind::Import => jobs(&[ImportQueued, ImportLoading, ImportIndexing, ImportFilled]),
