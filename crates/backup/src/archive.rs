@@ -32,7 +32,7 @@ use meridian_runtime as rt;
 use object_store::ObjectStore;
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 /// A second object store, for copies of backups.
@@ -111,6 +111,8 @@ pub struct Archive {
     pub(crate) uploads: UploadQueue,
     pub(crate) pace: Pace,
     pub(crate) load_turns: LoadTurns,
+    /// The sources of the tables that are being loaded.
+    pub(crate) loaded_sources: Mutex<BTreeMap<TableId, Weak<Objects>>>,
     pub copy_attempts: CopyAttempts,
 }
 
@@ -147,6 +149,7 @@ impl Archive {
         Archive {
             copy_attempts: CopyAttempts::default(),
             load_turns: LoadTurns::new(memory_bytes),
+            loaded_sources: Mutex::default(),
             workspace: Workspace::new(memory_bytes, SpillDir::of(&node.options)),
             node,
             settings,

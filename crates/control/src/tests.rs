@@ -369,6 +369,7 @@ fn later_settings_round_trip() {
             table: TableId(1),
             partition: PartitionId(16),
             why: name(),
+            voter: None,
         },
         region::Command::DropRestoring { table: TableId(1) },
         region::Command::SwapTables { first: name(), second: name() },

@@ -128,7 +128,7 @@ async fn check_health(node: &NodeContext) {
     // Neither must a replica that is still loading its items, which serves nothing.
     let is_loading = |it: &Observation| {
         let id = PartitionId(it.group);
-        let record = state.partitions().get(&id).filter(|_| !node.hosting.holds(id));
+        let record = state.partitions().get(&id).filter(|_| !node.log.knows(it.group));
         record.is_some_and(|record| {
             state.table_by_id(record.table).is_some_and(|table| table.has_loading_voters(record))
         })

@@ -69,7 +69,8 @@ def fill(node, table, megabytes, item_bytes):
 def back_up(endpoint, table):
     """Returns the seconds until the backup is available."""
     began = time.monotonic()
-    details = insist(endpoint, "CreateBackup", {"TableName": table, "BackupName": "measured"})["BackupDetails"]
+    request = {"TableName": table, "BackupName": "measured"}
+    details = insist(endpoint, "CreateBackup", request)["BackupDetails"]
 
     def is_available():
         described = call(endpoint, "DescribeBackup", {"BackupArn": details["BackupArn"]})
@@ -106,7 +107,8 @@ def test_a_backup_costs_the_same_at_any_size(program, folder, small_mb=100, larg
             ratios[table] = statistics.median(beside) / statistics.median(undisturbed)
         written = sum(it.stat().st_size for it in folder.glob("archive/*/*/backups/**/*") if it.is_file())
         figures.check("objects of all backups", written / MB, 1, "MB")
-        figures.check("longer backup against the shorter", max(took_s.values()) / min(took_s.values()), 2, "times")
+        shorter_s, longer_s = sorted(took_s.values())
+        figures.check("longer backup against the shorter", longer_s / shorter_s, 2, "times")
         for table, ratio in ratios.items():
             figures.check(f"p99 beside a backup of the {table} table", ratio, 1.2, "times")
 
@@ -122,7 +124,8 @@ class Target:
         self.region = Region(program, own, held, archive_settings(folder) + settings, partitions=4)
         backup = next(folder.glob("archive/*/*/backups/*"))
         cluster, region = backup.parts[-4:-2]
-        self.words = ["restore", backup.name, COPY, "--backup", "--from-cluster", cluster, "--from-region", region]
+        self.words = ["restore", backup.name, COPY, "--backup"]
+        self.words += ["--from-cluster", cluster, "--from-region", region]
 
     def restore(self, meanwhile=lambda: time.sleep(0.2)):
         """Returns the seconds until the table is active."""

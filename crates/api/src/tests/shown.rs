@@ -54,6 +54,7 @@ fn a_table_reports_its_restore_progress() {
         progress: BTreeMap::from([(table.partitions[0], restored)]),
         failures: BTreeMap::new(),
         done_ms: None,
+        failed_voters: Default::default(),
         is_bulk: false,
     });
     let size = TableSize { at_ms: table.created_ms + 10_000, ..TableSize::default() };

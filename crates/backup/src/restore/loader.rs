@@ -3,13 +3,14 @@
 //! # Invariants
 //!
 //! - An attempt that is interrupted starts the partition again. Partitions that are complete are kept.
-//! - Threads of low priority read the items and build the files. They write no batch, which would hold the engine's lock.
+//! - Threads of low priority read the items and build the files. Batches, which hold the engine's lock, are written
+//!   at normal priority, except by an engine that cannot load files.
 //!
 //! Tested by `cluster_tests/backup/bulk_loads.rs`.
 
 use crate::archive::Archive;
 use crate::objects::{ObjectError, Objects};
-use crate::restore::partition::{Attempts, Interrupted, PartitionRestore};
+use crate::restore::partition::{Attempts, Interrupted, PartitionRestore, REPORT_INTERVAL};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::PartitionReader;
 use meridian_archive::{ArchivedItem, KeyHistory, Part};
@@ -19,7 +20,8 @@ use meridian_replica::refused::Refused;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use meridian_runtime::long_work::Priority;
-use std::sync::{Arc, OnceLock};
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -49,6 +51,7 @@ async fn run(node: Arc<Archive>, LoadRequest { spec, guard }: LoadRequest) -> Op
                 table.restore.as_ref()?.source.clone(),
             ),
             created_ms: table.created_ms,
+            is_first_leader: record.first_leader.is_none_or(|first| first == node.id()),
             replicas,
             rate_limit: rate_limit.map(Arc::new),
             objects: OnceLock::new(),
@@ -71,6 +74,8 @@ async fn run(node: Arc<Archive>, LoadRequest { spec, guard }: LoadRequest) -> Op
 struct Load {
     restore: PartitionRestore,
     created_ms: u64,
+    /// It reports the size of a partition that waits for its turn.
+    is_first_leader: bool,
     /// Each counts its share of the bytes.
     replicas: u64,
     rate_limit: Option<Arc<RateLimit>>,
@@ -82,24 +87,44 @@ struct Load {
 impl Load {
     async fn attempt(&self) -> Result<BulkLoad, Interrupted> {
         let (restore, turns) = (&self.restore, &self.restore.node.load_turns);
-        let objects = restore.node.unheld_objects_of_source(&restore.source);
-        let objects = objects.ok_or(Interrupted::Unconfigured)?.held_to(self.rate_limit.clone());
-        let objects = self.objects.get_or_init(|| Arc::new(objects));
+        let objects = self.objects()?;
         // First, so that the progress of the table counts the partitions that wait.
         let sizing = turns.sizing.acquire().await;
-        let parts = restore.parts(objects).await?;
+        let parts = restore.parts(&objects).await?;
         drop(sizing);
-        let loading = async {
-            let _turn = turns.loading.acquire().await;
-            self.fill(Arc::clone(objects), parts).await
+        let waiting = async {
+            rt::sleep(REPORT_INTERVAL).await;
+            if self.is_first_leader {
+                restore.report_progress().await;
+            }
+            std::future::pending::<Infallible>().await
+        };
+        let turn = tokio::select! {
+            biased;
+            turn = turns.loading.acquire() => turn,
+            never = waiting => match never {},
         };
         let load = tokio::select! {
             biased;
-            load = loading => load?,
+            load = self.fill(objects, parts) => load?,
             never = restore.keep_reporting() => match never {},
         };
+        drop(turn);
         restore.report_progress().await;
         Ok(load)
+    }
+
+    /// The partitions of a table share its source, which may hold a whole manifest.
+    fn objects(&self) -> Result<Arc<Objects>, Interrupted> {
+        let PartitionRestore { node, spec, source, .. } = &self.restore;
+        let mut sources = node.loaded_sources.lock().expect("no holder panics");
+        sources.retain(|_, objects| objects.strong_count() > 0);
+        let objects = sources.get(&spec.table).and_then(Weak::upgrade).or_else(|| {
+            Some(Arc::new(node.unheld_objects_of_source(source)?.held_to(self.rate_limit.clone())))
+        });
+        let objects = objects.ok_or(Interrupted::Unconfigured)?;
+        sources.insert(spec.table, Arc::downgrade(&objects));
+        Ok(Arc::clone(self.objects.get_or_init(|| objects)))
     }
 
     async fn fill(&self, objects: Arc<Objects>, parts: Vec<Part>) -> Result<BulkLoad, Interrupted> {

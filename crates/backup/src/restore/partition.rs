@@ -27,7 +27,7 @@ const GIVE_UP_MIN: u32 = 5;
 /// time.
 const GIVE_UP_CHECKS: u32 = 3;
 /// Interval between progress reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why restoring stopped for now.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,9 @@ impl Interrupted {
         match self {
             // The leader of the source may yet get there.
             Interrupted::Object(ObjectError::Archive(ArchiveError::NotArchived { .. })) => false,
-            Interrupted::Object(ObjectError::Archive(_)) | Interrupted::Undescribed => true,
+            Interrupted::Object(ObjectError::Archive(_))
+            | Interrupted::Undescribed
+            | Interrupted::Partition(PartitionError::Chunk(_) | PartitionError::Change(_)) => true,
             Interrupted::Object(
                 ObjectError::Store(_) | ObjectError::Silent | ObjectError::Spill(_),
             )
@@ -177,7 +179,10 @@ impl Attempts {
         );
         let timeout = node.check_every() * GIVE_UP_CHECKS;
         if self.since.elapsed() >= timeout {
-            let command = Command::RestoreFailed { table, partition, why: why.to_string() };
+            let is_bulk =
+                restore.pending_in(&node.control.region_state()).is_some_and(|it| it.is_bulk);
+            let voter = is_bulk.then_some(node.id().0);
+            let command = Command::RestoreFailed { table, partition, why: why.to_string(), voter };
             // A report that is lost is followed by the next.
             let _ = node.propose_to_region(&command).await;
         }

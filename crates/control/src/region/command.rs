@@ -120,6 +120,9 @@ pub enum Command {
         partition: PartitionId,
         /// What is missing or damaged.
         why: String,
+        /// The node that cannot load its replica. Requires `Feature::BulkLoads`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        voter: Option<u64>,
     },
     /// Begins to delete a table that is still being restored: DELETING.
     DropRestoring {

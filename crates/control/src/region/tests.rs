@@ -308,7 +308,7 @@ fn placements_that_do_not_fit_are_refused() {
     for partitions in bad {
         assert_eq!(region.refused(create("t", partitions)), Refusal::StalePlacement);
     }
-    let many = placed(1025, &[1]);
+    let many = placed(crate::partition_count::FILLED_PARTITIONS_MAX + 1, &[1]);
     assert_eq!(region.refused(create("t", many)), Refusal::LimitExceeded);
 }
 

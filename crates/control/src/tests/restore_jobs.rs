@@ -91,7 +91,12 @@ fn a_repeated_rebuild_keeps_its_time_and_takes_over_unreported_and_incomplete_ta
         fill(&mut region, "a");
         let stuck = &region.state.tables()["b"];
         let (table, partition) = (stuck.id, stuck.partitions[0]);
-        region.done(Command::RestoreFailed { table, partition, why: "missing".into() });
+        region.done(Command::RestoreFailed {
+            table,
+            partition,
+            why: "missing".into(),
+            voter: None,
+        });
         region.done(job(1, FINISH));
         assert!(region.state.restore_job(1).unwrap().failures.keys().eq(["b", "c"]));
         assert_eq!(region.state.tables()["b"].status, Creating);

@@ -218,8 +218,11 @@ fn still_member(peer: &NodeContext, node: NodeId, loss: u64) -> Option<String> {
     let state = peer.control.region_state();
     let mut held = state.partitions().values().filter(|p| p.replicas.holds(node));
     if let Some(partition) = held.next() {
+        let is_loading =
+            state.table_by_id(partition.table).is_some_and(|it| it.is_loading(partition));
+        let hint = if is_loading { " until it is restored, or its table is dropped" } else { "" };
         return Some(format!(
-            "{} still counts it as a member",
+            "{} still counts it as a member{hint}",
             peer.describe_group(GroupId::Partition(partition.id))
         ));
     }

@@ -17,6 +17,8 @@ mod reads;
 mod updater;
 
 use async_trait::async_trait;
+use meridian_backup::archive::Archive;
+use meridian_backup::restore::rate_limit::RateLimit;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::RegionState;
@@ -40,6 +42,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Keeps the global indexes of a partition.
 pub struct Indexing {
     node: Arc<NodeContext>,
+    restore_limit: Option<Arc<RateLimit>>,
     hosted: Arc<HostedPartition>,
     /// The term in which the feeds were started.
     term: Option<u64>,
@@ -48,9 +51,10 @@ pub struct Indexing {
 
 impl Indexing {
     /// Keeps the global indexes of a partition.
-    pub fn new(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>) -> Self {
-        let (node, hosted) = (Arc::clone(node), Arc::clone(hosted));
-        Indexing { node, hosted, term: None, feeds: BTreeMap::new() }
+    pub fn new(archive: &Arc<Archive>, hosted: &Arc<HostedPartition>) -> Self {
+        let (node, hosted) = (Arc::clone(&archive.node), Arc::clone(hosted));
+        let restore_limit = archive.rate_limit.clone();
+        Indexing { node, restore_limit, hosted, term: None, feeds: BTreeMap::new() }
     }
 
     /// Starts and ends feeds.
@@ -59,7 +63,8 @@ impl Indexing {
         for (id, index) in indexes {
             self.feeds.entry(id).or_insert_with(|| {
                 let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
-                Task::start(IndexUpdater { node, hosted, id, index }.run())
+                let restore_limit = self.restore_limit.clone();
+                Task::start(IndexUpdater { node, restore_limit, hosted, id, index }.run())
             });
         }
     }

@@ -6,6 +6,7 @@
 //! - The cursor passes a change only once every partition of the index has accepted it.
 
 use futures_util::future::try_join_all;
+use meridian_backup::restore::rate_limit::RateLimit;
 use meridian_base::{Position, TableId};
 use meridian_control::region::Command;
 use meridian_model::GlobalIndex;
@@ -41,6 +42,8 @@ const BATCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// What a feed is made of.
 pub struct IndexUpdater {
     pub node: Arc<NodeContext>,
+    /// It applies to the backfill of a table that is loaded in bulk.
+    pub restore_limit: Option<Arc<RateLimit>>,
     /// The partition that it sends.
     pub hosted: Arc<HostedPartition>,
     /// The table that keeps the index's entries.
@@ -87,6 +90,12 @@ impl IndexUpdater {
         record.is_none_or(|record| !record.unfilled.contains(&self.hosted.spec.partition))
     }
 
+    fn is_being_loaded(&self) -> bool {
+        let state = self.node.control.region_state();
+        let table = state.table_by_id(self.hosted.spec.table);
+        table.is_some_and(|table| table.is_bulk_loaded() && table.is_being_restored())
+    }
+
     /// Copies what the partition holds, and tells every partition of the index that this was all.
     async fn fill(&self, begun: Position) -> Result<(), String> {
         let mut view = self.hosted.engine.view().map_err(|e| e.to_string())?;
@@ -105,6 +114,9 @@ impl IndexUpdater {
             .await;
             view = back;
             let (entries, next) = page?;
+            if let Some(limit) = self.restore_limit.as_ref().filter(|_| self.is_being_loaded()) {
+                limit.write(entries.iter().map(|entry| entry.bytes).sum()).await;
+            }
             self.send(entries, Position(0), true).await?;
             from = next.map(Some);
         }

@@ -78,13 +78,16 @@ impl StoppedNode {
         }
         let listed = partitions(&region, &state)
             .map_err(|why| format!("the region group cannot be read: {why}"))?;
-        for (id, Listed { table, floor }) in listed {
+        for (id, Listed { table, floor, is_loading }) in listed {
             let group = GroupId::Partition(id);
             if found.contains_key(&group.to_u64()) {
                 let stored = applied_of(engine.as_ref(), id).map(|applied| replica(group, applied));
                 is_survivor |= stored.as_ref().is_ok_and(|it| it.is_sole_voter(options.node));
                 let plan = stored.and_then(|stored| stored.take_over(options.node, peer, floor));
                 plans.push((format!("partition {id} of table {table}"), plan));
+            } else if is_loading {
+                let why = "it was being restored; drop the table, and restore it again".to_owned();
+                plans.push((format!("partition {id} of table {table}"), Err(why)));
             }
         }
 
@@ -166,6 +169,7 @@ fn open_control<S: ControlState>(
 struct Listed {
     table: String,
     floor: (u64, u64),
+    is_loading: bool,
 }
 
 /// The partitions in the engine's catalog, or in the one at the end of the region's log.
@@ -182,7 +186,9 @@ fn partitions(
         for record in state.partitions().values() {
             let table = state.table_by_id(record.table).map(|table| table.name.clone());
             let (table, floor) = (table.unwrap_or_default(), record.floor.unwrap_or_default());
-            listed.insert(record.id, Listed { table, floor });
+            let is_loading =
+                state.table_by_id(record.table).is_some_and(|it| it.is_loading(record));
+            listed.insert(record.id, Listed { table, floor, is_loading });
         }
     }
     Ok(listed)

@@ -25,7 +25,7 @@ pub(super) struct LeaderTasks {
 impl LeaderTasks {
     pub(super) fn start(&self, hosted: &Arc<HostedPartition>) {
         let node = &self.replication.node;
-        let indexes = factory(node, Indexing::new);
+        let indexes = factory(&self.archive, Indexing::new);
         let stream = factory(node, StreamConsumer::new);
         let archive = factory(&self.archive, ArchiveSupervisor::new);
         let triggers = factory(&self.delivery, DeliverySupervisor::new);

@@ -14,7 +14,8 @@ use crate::layout::{self, PartitionSpec};
 use crate::record::{encode_item_record, item_of};
 use crate::{PartitionError, ownership};
 use meridian_base::{CLOCK_APART_MS_MAX, Hlc, Position, Version, VersionVector};
-use meridian_model::{SecondaryIndex, item_bytes};
+use meridian_model::codec::{Visited, visit_item};
+use meridian_model::{SecondaryIndex, value_bytes};
 use meridian_storage::{Batch, Engine, Replacement};
 use std::sync::Arc;
 
@@ -64,17 +65,27 @@ impl BulkLoad {
         if key <= last_key.as_slice() || !spec.range.contains(key) {
             return Err(PartitionError::Chunk("its keys are out of order or out of range"));
         }
-        let item = item_of(image).map_err(PartitionError::Change)?;
-        let bytes = item_bytes(&item) as u64;
+        let mut bytes = 0;
+        let count = |name: &str, value: Visited<'_>| {
+            let size = match value {
+                Visited::Text(text) => text.len(),
+                Visited::Other(value) => value_bytes(&value),
+            };
+            bytes += (name.len() + size) as u64;
+        };
+        visit_item(image, count).map_err(PartitionError::Change)?;
         let hlc = version.hlc.min(Hlc::from_ms(header.committed_ms + CLOCK_APART_MS_MAX));
         let version = Version { hlc, ..version };
         let record = encode_item_record(version, &VersionVector::default(), bytes, image);
         replacement.push(&layout::item_key(spec.table, key), &record)?;
-        for ((number, index), held) in layout::local_numbers(spec).zip(&mut header.local) {
-            let Some(entry) = index.entry(key, &item) else { continue };
-            entries.put(layout::local_key(spec.table, number, &entry), Vec::new());
-            held.entries += 1;
-            held.bytes += projected_bytes(&spec.schema, index, &item);
+        if !spec.local.is_empty() {
+            let item = item_of(image).map_err(PartitionError::Change)?;
+            for ((number, index), held) in layout::local_numbers(spec).zip(&mut header.local) {
+                let Some(entry) = index.entry(key, &item) else { continue };
+                entries.put(layout::local_key(spec.table, number, &entry), Vec::new());
+                held.entries += 1;
+                held.bytes += projected_bytes(&spec.schema, index, &item);
+            }
         }
         header.items += 1;
         header.item_bytes += bytes;

@@ -128,8 +128,8 @@ impl RegionState {
             Command::RestoreProgress { table, partition, restored } => {
                 self.restore_progress(*table, *partition, *restored)
             }
-            Command::RestoreFailed { table, partition, why } => {
-                self.restore_failed(*table, *partition, why)
+            Command::RestoreFailed { table, partition, why, voter } => {
+                self.restore_failed(*table, *partition, why, *voter)
             }
             Command::DropRestoring { table } => self.drop_restoring(*table),
             Command::SwapTables { first, second } => self.swap_tables(first, second),

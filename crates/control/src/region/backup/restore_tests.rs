@@ -132,15 +132,37 @@ fn why_a_partition_cannot_be_filled_is_known_until_it_goes_on() {
         restore.failures.into_keys().collect::<Vec<_>>()
     };
     for partition in [FIRST, SECOND] {
-        region.done(Command::RestoreFailed { table, partition, why: "damaged".to_owned() });
+        region.done(Command::RestoreFailed {
+            table,
+            partition,
+            why: "damaged".to_owned(),
+            voter: None,
+        });
     }
     assert_eq!(failures(&region), [FIRST, SECOND]);
     let restored = Restored::default();
     region.done(Command::RestoreProgress { table, partition: SECOND, restored });
     assert_eq!(failures(&region), [FIRST]);
     region.done(Command::PartitionRestored { table, partition: FIRST, at_ms: 7 });
-    region.done(Command::RestoreFailed { table, partition: FIRST, why: "late".to_owned() });
+    region.done(Command::RestoreFailed {
+        table,
+        partition: FIRST,
+        why: "late".to_owned(),
+        voter: None,
+    });
     assert_eq!(failures(&region), []);
+}
+
+#[test]
+fn a_bulk_load_fails_only_if_no_majority_can_load() {
+    let mut region = Region::with_nodes(3);
+    let table = restoring(&mut region, 1);
+    for (node, has_failed) in [(1, false), (1, false), (3, true)] {
+        let (why, voter) = ("damaged".to_owned(), Some(node));
+        region.done(Command::RestoreFailed { table, partition: FIRST, why, voter });
+        let restore = region.state.tables()["t"].restore.clone().unwrap();
+        assert_eq!(!restore.failures.is_empty(), has_failed, "node {node}");
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::stored;
 use crate::table::{StreamView, TableDefinition, TableStatus};
 use meridian_base::{BackupId, PartitionId, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Whose archive it is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,6 +30,13 @@ pub struct ArchiveOwner {
     /// The vault with copies of its backups, if that is meant instead of the archive. Requires `Feature::BackupPlans`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vault: Option<String>,
+}
+
+impl ArchiveOwner {
+    /// The name of a region without the incarnation that it has in a store.
+    pub fn region_name(stored: &str) -> &str {
+        stored.split_once('.').map_or(stored, |(name, _)| name)
+    }
 }
 
 /// What a table is restored from.
@@ -161,6 +168,9 @@ pub struct Restore {
     /// Why partitions cannot be filled for now, as far as that is for what the archive lacks.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failures: BTreeMap<PartitionId, String>,
+    /// The nodes that cannot load their replica of a partition. A minority of them is no failure.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_voters: BTreeMap<PartitionId, BTreeSet<u64>>,
     /// When the last one was filled, ms since the Unix epoch.
     pub done_ms: Option<u64>,
     /// The replicas load their items before their groups start. Requires `Feature::BulkLoads`.
@@ -173,7 +183,15 @@ impl Restore {
     pub(crate) fn begin(source: RestoreSource, partitions: &[PartitionId]) -> Self {
         let (progress, failures) = (BTreeMap::new(), BTreeMap::new());
         let pending = partitions.to_vec();
-        Restore { source, pending, progress, failures, done_ms: None, is_bulk: false }
+        Restore {
+            source,
+            pending,
+            progress,
+            failures,
+            failed_voters: BTreeMap::new(),
+            done_ms: None,
+            is_bulk: false,
+        }
     }
 
     /// How far it is, all partitions together; none as long as one has not begun.
@@ -262,6 +280,7 @@ impl RegionState {
         let Some(restore) = &mut table.restore else { return Ok(Done::Table(id)) };
         restore.pending.retain(|one| *one != partition);
         restore.failures.remove(&partition);
+        restore.failed_voters.remove(&partition);
         if !restore.pending.is_empty() || restore.done_ms.is_some() {
             return Ok(Done::Table(id));
         }
@@ -308,6 +327,7 @@ impl RegionState {
                 restore.progress.insert(partition, restored);
             }
             restore.failures.remove(&partition);
+            restore.failed_voters.remove(&partition);
         }
         Ok(Done::Table(id))
     }
@@ -317,11 +337,20 @@ impl RegionState {
         id: TableId,
         partition: PartitionId,
         why: &str,
+        voter: Option<u64>,
     ) -> CommandResult {
+        let voters = self.partitions().get(&partition).map_or(0, |it| it.replicas.voters.len());
         let table = self.table_mut(id)?;
         let restore = table.restore.as_mut().filter(|restore| restore.pending.contains(&partition));
         if let Some(restore) = restore {
-            restore.failures.insert(partition, why.to_owned());
+            let lacks_majority = voter.is_none_or(|voter| {
+                let failed = restore.failed_voters.entry(partition).or_default();
+                failed.insert(voter);
+                2 * failed.len() >= voters
+            });
+            if lacks_majority {
+                restore.failures.insert(partition, why.to_owned());
+            }
         }
         Ok(Done::Table(id))
     }

@@ -28,6 +28,8 @@ pub enum Fault {
     Forgets,
     /// Nothing can be put whose name has this part.
     Rejects(&'static str),
+    /// Downloads wait until another fault is set; the rest works.
+    HoldsReads,
 }
 
 /// The store.
@@ -124,7 +126,7 @@ fn failed(what: &'static str) -> Error {
 
 async fn pass(fault: Fault, puts: bool) -> Result<()> {
     match fault {
-        Fault::None | Fault::Forgets | Fault::Rejects(_) => Ok(()),
+        Fault::None | Fault::Forgets | Fault::Rejects(_) | Fault::HoldsReads => Ok(()),
         Fault::Refuses => Err(failed("503 Slow Down")),
         Fault::Hangs => std::future::pending().await,
         Fault::Full if puts => Err(failed("no space left")),
@@ -178,6 +180,9 @@ impl ObjectStore for FaultyStore {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        while *self.fault.lock().unwrap() == Fault::HoldsReads {
+            meridian_runtime::sleep(std::time::Duration::from_millis(10)).await;
+        }
         self.passing(false).await?;
         *self.reads.lock().unwrap().entry(location.clone()).or_default() += 1;
         self.inner.get_opts(location, options).await

@@ -1,18 +1,20 @@
 //! Eventually consistent reads of a region of three nodes.
 
-use crate::cluster_tests::backup::backups::{begin_backup, is_available, restore};
+use crate::cluster_tests::backup::jobs::{begin_import, import_of};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, get, put};
 use futures_util::future::join_all;
 use meridian_api::backend::{Backend, Consistency};
-use meridian_archive::MasterKey;
-use meridian_backup::archive::ArchiveOptions;
+use meridian_backup::buckets::{Buckets, Place};
+use meridian_control::region::{ImportCompression, ImportRequest};
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
 use meridian_replica::items::written::CATCH_UP_TIMEOUT;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
+use object_store::ObjectStoreExt;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,9 +43,9 @@ async fn a_client_of_one_node_reads_what_it_wrote() {
 }
 
 #[tokio::test]
-async fn a_lagging_replica_does_not_serve_a_restored_table_without_its_items() {
-    let (region, keys) = restore_without_node_3(false).await;
-    let (node, table) = (region.node(3), region.node(3).table("restored").unwrap());
+async fn a_lagging_replica_does_not_serve_an_imported_table_without_its_items() {
+    let (region, keys) = import_without_node_3(false).await;
+    let (node, table) = (region.node(3), region.node(3).table("imported").unwrap());
     for key in keys {
         let key = Key { partition: AttributeValue::S(key), sort: None };
         let read = async || node.get(&table, key.clone(), Consistency::Eventual).await;
@@ -53,7 +55,7 @@ async fn a_lagging_replica_does_not_serve_a_restored_table_without_its_items() {
 }
 
 #[tokio::test]
-async fn a_restarted_replica_does_not_serve_a_restored_table_without_its_items() {
+async fn a_restarted_replica_does_not_serve_an_imported_table_without_its_items() {
     restart_without_initial_load(false).await;
 }
 
@@ -63,23 +65,30 @@ async fn a_restarted_replica_without_its_initial_load_does_not_begin_asleep() {
     restart_without_initial_load(true).await;
 }
 
-/// Restores a table whose replicas on node 3 stop after their first entries, while its catalog stays current. Returns
+/// Imports a table whose replicas on node 3 stop after their first entries, while its catalog stays current. Returns
 /// the keys of the items.
-async fn restore_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
-    let store = Arc::new(FaultyStore::new());
-    let archive = ArchiveOptions::new(Arc::clone(&store) as _, MasterKey::new([7; 32]));
-    let region = Region::start_archiving(EngineKind::Lsm, archive).await;
+async fn import_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
+    let (mut region, bucket) = (Region::start(EngineKind::Lsm).await, Arc::new(FaultyStore::new()));
+    let place = Place::Store(Arc::clone(&bucket) as _);
+    region.buckets = Buckets::new([("bucket".to_owned(), place)].into(), None);
+    region.stop_nodes().await;
+    for id in 1..=3 {
+        region.start_node(id).await;
+    }
+    region.is_ready().await;
     let keys = Vec::from_iter((0..8).map(|number| format!("k{number}")));
+    let mut rows = String::new();
     for key in &keys {
         put(region.node(1), key, "v").await;
+        rows += &format!("{}\n", json!({"Item": {"pk": {"S": key}}}));
     }
-    let backup = begin_backup(region.node(1), "b").await;
-    eventually("the backup is complete", async || is_available(region.node(1), backup).await).await;
-
-    store.set(Fault::Refuses);
+    bucket.put(&"in/1.json".into(), rows.into()).await.unwrap();
+    bucket.set(Fault::HoldsReads);
+    let request =
+        ImportRequest { compression: ImportCompression::None, ..import_of("imported", "in") };
     let stop_replicas = async {
         let node = region.node(3);
-        let table = answered(async || node.table("restored").ok_or("it does not exist")).await;
+        let table = answered(async || node.table("imported").ok_or("it does not exist")).await;
         for id in &table.partitions {
             let hosted = answered(async || node.hosting.partition(*id).ok_or("not open")).await;
             let group = &hosted.group;
@@ -100,17 +109,17 @@ async fn restore_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
             group.shutdown().await;
             assert_eq!(hosted.replica.header().items, 0);
         }
-        store.set(Fault::None);
-        eventually("it is active", async || node.table("restored").unwrap().serves()).await;
+        bucket.set(Fault::None);
+        eventually("it is active", async || node.table("imported").unwrap().serves()).await;
     };
-    tokio::join!(restore(region.node(1), "restored", backup), stop_replicas);
+    tokio::join!(begin_import(region.node(1), request), stop_replicas);
     (region, keys)
 }
 
 async fn restart_without_initial_load(purges_log: bool) {
-    let (mut region, keys) = restore_without_node_3(purges_log).await;
+    let (mut region, keys) = import_without_node_3(purges_log).await;
     restart_alone(&mut region).await;
-    let found = read_all(region.node(3), "restored", &keys).await;
+    let found = read_all(region.node(3), "imported", &keys).await;
     assert!(!found.contains(&Some(false)), "a read lacks its item: {found:?}");
     assert_eq!(read_all(region.node(3), "t", &keys).await, [Some(true); 8]);
 
@@ -122,7 +131,7 @@ async fn restart_without_initial_load(purges_log: bool) {
     })
     .await;
     restart_alone(&mut region).await;
-    assert_eq!(read_all(region.node(3), "restored", &keys).await, [Some(true); 8]);
+    assert_eq!(read_all(region.node(3), "imported", &keys).await, [Some(true); 8]);
     region.stop().await;
 }
 
@@ -133,7 +142,7 @@ async fn restart_alone(region: &mut Region) {
     region.start_node(3).await;
     let node = region.node(3);
     eventually("its replicas are there", async || {
-        node.table("restored").is_some_and(|table| table.serves())
+        node.table("imported").is_some_and(|table| table.serves())
             && node.catalog().partitions().all(|record| node.hosting.holds(record.id))
     })
     .await;

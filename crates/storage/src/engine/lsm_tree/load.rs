@@ -6,7 +6,7 @@
 //! - Nothing changes until all new files are durable. A single manifest record then installs them.
 
 use super::run_set::{Cut, Edit, Piece};
-use super::span::Span;
+use super::span::{Span, are_of_one_kind};
 use super::table::Table;
 use super::writer::TableWriter;
 use super::{Tree, lock};
@@ -47,7 +47,11 @@ impl Load {
     ///
     /// Those of the disk. Rows that are not in order, or outside of the ranges, are a defect of the caller.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let is_full = |writer: &TableWriter| writer.len() >= self.tree.sizes.table;
+        // A file that spans two kinds overlaps the other loads, so compaction would rewrite them instead of moving them.
+        let is_full = |writer: &TableWriter| {
+            writer.len() >= self.tree.sizes.table
+                || writer.len() >= self.tree.sizes.part() && !are_of_one_kind(writer.last(), key)
+        };
         if self.writer.as_ref().is_some_and(is_full) {
             self.end_table()?;
         }
