@@ -1,4 +1,4 @@
-//! Creates the table of a restore, reports its progress, and drops it. `restorer` fills its partitions.
+//! Creates the table of a restore, reports its progress, and drops it. `loader` or `proposer` fills its partitions.
 //!
 //! Tested by `cluster_tests/backup/catalogue.rs`.
 
@@ -15,8 +15,8 @@ use meridian_archive::{Lineage, Subject};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    AllSettings, Command, KinesisStatus, LaterSettings, LocalChange, LocalSettings, RestoreSource,
-    ScheduledRun, TableRecord,
+    AllSettings, ArchiveOwner, Command, KinesisStatus, LaterSettings, LocalChange, LocalSettings,
+    RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
@@ -130,8 +130,9 @@ impl Restores {
         let history = found.objects.history(at_ms, &KeyRange::full()).await?;
         let (meta, lineage) = history.ok_or_else(nothing_yet)?;
         let definition = TableDefinition::decode(&meta.definition).map_err(unavailable)?;
-        let definition = definition.in_region(&found.owner.region);
-        if let Some(key) = self.table_keys.lacks(definition.key_in(&found.owner.region)) {
+        let region = ArchiveOwner::region_name(&found.owner.region);
+        let definition = definition.in_region(region);
+        if let Some(key) = self.table_keys.lacks(definition.key_in(region)) {
             let why = format!("the table's key `{key}` is not among this node's named_keys");
             return Err(RestoreError::Refused(why));
         }

@@ -3,7 +3,7 @@
 //! Tested by `rebuild/tests.rs`.
 
 use super::args::RebuildArgs;
-use super::recover::selection::currency;
+use super::recover::selection::newest;
 use super::restore::{begin, list, omits_ttl, wait};
 use super::restore_jobs;
 use crate::admin::ask::Cluster;
@@ -151,7 +151,7 @@ fn plan_from_vault(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String
         // A copy without an id may be of the same global table, or of a different table of that name.
         let candidates =
             copies.iter().filter(|row| id.zip(row.table_id).is_none_or(|(a, b)| a == b));
-        let Some(newest) = candidates.max_by_key(|row| currency(row)) else { continue };
+        let Some(newest) = newest(&Vec::from_iter(candidates.copied())) else { continue };
         if is_own(newest) || id.is_some() && newest.table_id == id {
             tables.push(Chosen::of(name, newest));
             continue;

@@ -28,7 +28,7 @@ use meridian_control::feature_level::Feature;
 use meridian_drill::Shell;
 use placement::RegionMap;
 use report::{Report, restore_command, time};
-use selection::{Lost, Selection, select};
+use selection::{CLEARLY_LATER_MS, Lost, Selection, select};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tables::Recovery;
@@ -134,6 +134,15 @@ async fn recover<'a>(
     for recovery in &recoveries {
         activities.destinations(recovery, has_table(recovery), report).await;
     }
+    let unplanned = selection.tables.iter().chain(selection.ambiguous.iter().flatten());
+    for table in
+        unplanned.filter(|it| args.resume && recoveries.iter().all(|one| one.table.name != it.name))
+    {
+        if table.listings.iter().any(|(_, listed)| listed.kinesis.is_some()) {
+            let why = "it was not enabled; repeat the --choose and --map-region of the recovery";
+            report.fail(format!("the Kinesis destination of table {}", table.name), why);
+        }
+    }
     for plan in cluster.plans.iter().filter(|_| args.table.is_empty()) {
         activities.plan(plan, report).await;
     }
@@ -213,6 +222,19 @@ fn note_unrestored(selection: &Selection, args: &RecoverArgs, report: &mut Repor
 }
 
 fn note_unknown(selection: &Selection, lost: &Lost, report: &mut Report) {
+    for table in &selection.tables {
+        let chosen_ms = table.best().and_then(|it| it.latest_ms).map(|ms| ms + CLEARLY_LATER_MS);
+        let last = table.copies.iter().max_by_key(|it| it.latest_ms);
+        if let Some(last) = last.filter(|it| it.latest_ms > chosen_ms) {
+            report.warn(
+                format!("table {}", table.name),
+                format!(
+                    "backup {} of {} is later, but lacks writes of other regions",
+                    last.number, last.region
+                ),
+            );
+        }
+    }
     let Some(cluster) = lost.cluster else {
         return report.warn(
             "the cluster",

@@ -13,16 +13,32 @@ pub(super) mod tests;
 use meridian_admin::types::{
     Archived, ClusterDescription, DescribedGlobalTable, DescribedTable, RegionDescription,
 };
+use meridian_control::region::ArchiveOwner;
 use std::collections::BTreeMap;
 
-/// The name of a region without the incarnation that it has in a vault.
+/// Copies that are complete up to times this close have the same writes of a region that had stopped sending.
+const SAME_COMPLETENESS_MS: u64 = 5_000;
+/// One copy is clearly later than another if their points in time differ by more than this.
+pub(super) const CLEARLY_LATER_MS: u64 = 60_000;
+
 pub(in crate::admin::backup) fn region_of(stored: &str) -> &str {
-    stored.split_once('.').map_or(stored, |(name, _)| name)
+    ArchiveOwner::region_name(stored)
 }
 
-/// Orders copies by their data. Of a copy from below feature level 4, only its own point in time is known.
-pub(in crate::admin::backup) fn currency(copy: &Archived) -> (Option<u64>, Option<u64>) {
-    (copy.complete_ms.or(copy.latest_ms), copy.latest_ms)
+/// The copy of a table with the newest data. Of a copy from below feature level 4, only its own point in time is known.
+pub(in crate::admin::backup) fn newest<'a>(copies: &[&'a Archived]) -> Option<&'a Archived> {
+    // A copy has everything that the earlier ones of its region have, whatever it can prove.
+    let ranked = Vec::from_iter(copies.iter().map(|copy| {
+        let earlier =
+            copies.iter().filter(|it| it.region == copy.region && it.latest_ms <= copy.latest_ms);
+        let complete_ms = earlier.filter_map(|it| it.complete_ms.or(it.latest_ms)).max();
+        (complete_ms.unwrap_or(0), copy.latest_ms.unwrap_or(0), *copy)
+    }));
+    let best = ranked.iter().max_by_key(|(complete_ms, at_ms, _)| (*complete_ms, *at_ms))?;
+    let later = ranked.iter().filter(|(complete_ms, at_ms, _)| {
+        complete_ms + SAME_COMPLETENESS_MS >= best.0 && *at_ms > best.1 + CLEARLY_LATER_MS
+    });
+    Some(later.max_by_key(|(_, at_ms, _)| *at_ms).unwrap_or(best).2)
 }
 
 /// What a vault says about a cluster.
@@ -90,7 +106,7 @@ pub(super) struct Table<'a> {
 impl<'a> Table<'a> {
     /// The copy with the newest data.
     pub fn best(&self) -> Option<&'a Archived> {
-        self.copies.iter().copied().max_by_key(|copy| currency(copy))
+        newest(&self.copies)
     }
 
     fn has_name_of(&self, copy: &Archived) -> bool {
@@ -143,7 +159,7 @@ pub(super) fn select<'a>(
             Some(at) => tables[*at].copies.push(copy),
             None if lost.covers(copy) => {
                 let newest = deleted.entry((name, copy.table_id)).or_insert(copy);
-                *newest = std::cmp::max_by_key(*newest, copy, |it| currency(it));
+                *newest = self::newest(&[newest, copy]).unwrap_or(copy);
             }
             None => undescribed.entry(name).or_insert_with(Vec::new).push(copy),
         }

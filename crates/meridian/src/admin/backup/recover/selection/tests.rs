@@ -76,6 +76,18 @@ fn the_copy_with_the_newest_data_wins_whatever_its_region_and_its_label() {
 }
 
 #[test]
+fn a_later_copy_wins_although_a_silent_region_keeps_it_from_proving_more() {
+    let copy = |place, complete_ms, at_ms| Archived {
+        complete_ms: Some(complete_ms),
+        ..copy(place, (1, "t"), at_ms)
+    };
+    let same_region = [copy(("a", 1), 50_000, 50_000), copy(("a", 2), 10, 55_000)];
+    assert_eq!(decide(&same_region, &[], None), ["t from a/2"]);
+    let frozen = [copy(("a", 7), 50_005, 900_000), copy(("b", 1), 50_040, 60_000)];
+    assert_eq!(decide(&frozen, &[], None), ["t from a/7"]);
+}
+
+#[test]
 fn a_deleted_table_is_listed_and_its_successor_does_not_get_its_copy() {
     let copies = [
         copy(("a", 1), (1, "orders"), 20),
