@@ -15,7 +15,9 @@ use crate::types::{
     LeftItemsRequest, MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, RewindRequest,
     ShareReadsRequest, TableSplitRequest, UpdateTriggerRequest, WaiveRequest,
 };
-use crate::types::{DescriptionsQuery, RecoverKinesisRequest, RecoverStrongRequest};
+use crate::types::{
+    DeleteArchivedRequest, DescriptionsQuery, RecoverKinesisRequest, RecoverStrongRequest,
+};
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
@@ -145,6 +147,7 @@ pub enum AdminCall {
     RemovePlan {
         name: String,
     },
+    DeleteArchived(Box<DeleteArchivedRequest>),
     /// Wraps the data keys of an archive that older master keys wrapped with the newest.
     Rewrap {
         /// Of the archive of this cluster, by its id; this one when absent.
@@ -400,6 +403,7 @@ impl AdminCall {
             | AdminCall::Dump { .. }
             | AdminCall::Entries { .. }
             | AdminCall::Rewrap { .. }
+            | AdminCall::DeleteArchived(_)
             | AdminCall::RecoverStrong(_)
             | AdminCall::RecoverKinesis(_)
             | AdminCall::CopyBackup(_)

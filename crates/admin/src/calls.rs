@@ -225,6 +225,8 @@ routes! {
     delete_trigger(): POST "/admin/triggers/delete", DeleteTriggerRequest => TriggerDescription;
     /// Wraps the data keys of an archive with the newest master key.
     rewrap(): POST "/admin/rewrap", RewrapRequest => Rewrapped;
+    /// Deletes a history or backup of a region that no longer exists. Requires feature level 4.
+    delete_archived(): POST "/admin/archive/delete", DeleteArchivedRequest => Empty;
     /// Creates a table and starts filling it from an archive.
     restore(): POST "/admin/restore", RestoreRequest => RestoreStarted;
     /// Starts a restore, rebuild or verification that ends without its caller, or continues an equal one. Requires feature level 3.

@@ -13,6 +13,7 @@
 //!
 //! Tested beside the code, and with whole nodes by `meridian-node`.
 
+mod abandoned;
 pub mod archive;
 pub mod archiving;
 pub mod backups;

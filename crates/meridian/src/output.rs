@@ -52,3 +52,15 @@ pub fn failed(output: Output, error: &anyhow::Error) {
         let _ = writeln!(std::io::stdout().lock(), "{value}");
     }
 }
+
+/// Fails unless the user answers yes.
+pub async fn confirm(question: &str) -> anyhow::Result<()> {
+    eprint!("{question} [y/N] ");
+    let reply = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?;
+    let reply = reply.transpose()?.unwrap_or_default();
+    anyhow::ensure!(
+        matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"),
+        "not confirmed, so nothing was changed; --yes skips the question"
+    );
+    Ok(())
+}

@@ -6,7 +6,7 @@ use super::{ArchivedKind, TableState};
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};
 
-requests!(ArchiveQuery, RewrapRequest, RestoreRequest, CompareRequest);
+requests!(ArchiveQuery, DeleteArchivedRequest, RewrapRequest, RestoreRequest, CompareRequest);
 responses!(Archive, Rewrapped, RestoreStarted, RestoreProgress, Comparison);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,21 @@ pub struct Archived {
     pub complete_ms: Option<u64>,
     /// Why it cannot be read.
     pub error: Option<String>,
+}
+
+/// The history of a table, or a backup, of a region that no longer exists.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DeleteArchivedRequest {
+    pub cluster: String,
+    pub region: String,
+    /// The number of the table or backup.
+    pub number: u64,
+    #[serde(default)]
+    pub backup: bool,
+    /// Delete the backup's copy in this vault instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
 }
 
 /// Selects an archive. The default is that of the responding node.

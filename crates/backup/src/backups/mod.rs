@@ -2,7 +2,7 @@
 
 pub mod backup_writer;
 pub mod cleaner;
-mod collection;
+pub(crate) mod collection;
 pub mod expirer;
 mod manifest_writer;
 pub mod manifests;

@@ -39,6 +39,18 @@ impl Objects {
         Ok(self.view.get().map(|view| view.manifest.meta.clone()))
     }
 
+    /// Deletes a backup or a copy: first what marks it as complete, and its data key last.
+    pub(crate) async fn delete_backup(&self) -> Result<(), ObjectError> {
+        let mut names = self.list("").await?;
+        names.retain(|name| !matches!(name, ObjectName::Key { .. }));
+        let (marks, rest): (Vec<_>, Vec<_>) = names
+            .into_iter()
+            .partition(|name| matches!(name, ObjectName::Meta { .. } | ObjectName::Manifest));
+        self.delete(&marks).await?;
+        self.delete(&rest).await?;
+        self.delete_all().await
+    }
+
     /// Reads a pin of this table, which must exist.
     pub(crate) async fn pin(&self, name: &ObjectName) -> Result<Pin, ObjectError> {
         let plain = self.download(name, None).await?.ok_or_else(|| self.gone(name))?;

@@ -17,10 +17,10 @@ use std::sync::Arc;
 pub(crate) struct Found {
     pub(super) owner: ArchiveOwner,
     pub(super) subject: Subject,
-    pub(super) objects: Arc<Objects>,
+    pub(crate) objects: Arc<Objects>,
 }
 
-pub(super) fn no_archive() -> RestoreError {
+pub(crate) fn no_archive() -> RestoreError {
     RestoreError::Refused(
         "this node has no archive: its configuration sets neither archive_dir nor archive_url"
             .to_owned(),

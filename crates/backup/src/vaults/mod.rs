@@ -120,14 +120,7 @@ impl Archive {
         {
             return Ok(Deletion::FoundComplete);
         }
-        let deleted = async {
-            objects.delete(&metas).await?;
-            let mut sealed = objects.list("").await?;
-            sealed.retain(|name| !matches!(name, ObjectName::Key { .. }));
-            objects.delete(&sealed).await?;
-            objects.delete_all().await
-        };
-        match deleted.await {
+        match objects.delete_backup().await {
             Err(ObjectError::Store(error)) if is_denied(&error) => {
                 tracing::info!(
                     vault,

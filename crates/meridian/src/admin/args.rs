@@ -121,7 +121,7 @@ pub enum AdminCommand {
     /// Inject, list and stop faults.
     #[command(subcommand)]
     Fault(FaultCommand),
-    /// List the archive, rewrap its keys, or rebuild a region from it.
+    /// List the archive, rewrap its keys, recover from it, or delete what a lost region left.
     #[command(subcommand)]
     Archive(ArchiveCommand),
     /// Restore a new table from the archive, and wait until it serves requests.

@@ -146,6 +146,9 @@ impl AdminBackend for Node {
             AdminCall::PreviewPlan(plan) => plans::preview(&self.plans, &plan).await?.to_json(),
             AdminCall::ApplyPlan(request) => plans::apply(&self.plans, *request).await?.to_json(),
             AdminCall::RemovePlan { name } => plans::remove(&self.plans, name).await?.to_json(),
+            AdminCall::DeleteArchived(request) => {
+                self.restores.delete_archived(*request).await.map(|()| Empty {})?.to_json()
+            }
             AdminCall::Rewrap { cluster, region, vault } => {
                 self.restores.rewrap(cluster, region, vault).await?.to_json()
             }

@@ -156,6 +156,9 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
         ["admin", "operations", "cancel"] => {
             AdminCall::OperationCancel { id: CancelRequest::from_json(body)?.id }
         }
+        ["admin", "archive", "delete"] => {
+            AdminCall::DeleteArchived(Box::new(Body::from_json(body)?))
+        }
         ["admin", "rewrap"] => {
             let RewrapRequest { cluster, region, vault } = Body::from_json(body)?;
             AdminCall::Rewrap { cluster, region, vault }

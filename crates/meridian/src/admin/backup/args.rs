@@ -62,6 +62,26 @@ pub enum ArchiveCommand {
         #[arg(long, value_name = "NAME")]
         vault: Option<String>,
     },
+    /// Delete the history of a table, or a backup, of a region that no longer exists.
+    Delete {
+        /// The number that `archive list` shows.
+        number: u64,
+        /// NUMBER is that of a backup.
+        #[arg(long)]
+        backup: bool,
+        /// The id of the cluster that wrote it.
+        #[arg(long, value_name = "CLUSTER")]
+        from_cluster: String,
+        /// The region that wrote it.
+        #[arg(long, value_name = "REGION")]
+        from_region: String,
+        /// Delete the backup's copy in this vault instead.
+        #[arg(long, value_name = "NAME")]
+        vault: Option<String>,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Recreate every table of a lost region, with all settings, under its own name.
     Rebuild(RebuildArgs),
     /// Recover a lost cluster from its vault: tables, replicas and routes, and paused triggers and plans.

@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{
-    ArchiveQuery, OperationState, RestorePurpose, RestoreRequest, RestoreStarted, RewrapRequest,
-    TableState,
+    ArchiveQuery, DeleteArchivedRequest, OperationState, RestorePurpose, RestoreRequest,
+    RestoreStarted, RewrapRequest, TableState,
 };
 use meridian_admin::{Body, ErrorCode, calls};
 use meridian_control::feature_level::Feature;
@@ -198,6 +198,26 @@ pub(in crate::admin) async fn archive(
                 bail!("the data keys of {failed} tables or backups were not rewrapped");
             }
             Ok(answer)
+        }
+        ArchiveCommand::Delete { number, backup, from_cluster, from_region, vault, yes } => {
+            let cluster = cluster.only()?;
+            cluster.feature_level().await?.require(Feature::Manifests)?;
+            let kind = if *backup || vault.is_some() { "backup" } else { "table" };
+            let subject =
+                format!("{kind} {number} of region {from_region} of cluster {from_cluster}");
+            if !yes {
+                output::confirm(&format!("A region that writes rarely, or a restore in another region, cannot be detected.\n\
+                     Permanently delete the objects of {subject}?")).await?;
+            }
+            let body = DeleteArchivedRequest {
+                cluster: from_cluster.clone(),
+                region: from_region.clone(),
+                number: *number,
+                backup: *backup,
+                vault: vault.clone(),
+            };
+            cluster.change(&calls::delete_archived(&body), None).await?;
+            Ok(json!({"deleted": subject}))
         }
         ArchiveCommand::Rebuild(args) => rebuild::run(cluster.only()?, args, shell).await,
         ArchiveCommand::Recover(args) => recover::run(cluster, args, shell).await,

@@ -10,7 +10,7 @@ use super::args::RewindArgs;
 use crate::admin::ask::{self, Cluster};
 use crate::admin::show;
 use crate::output;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use indicatif::ProgressBar;
 use meridian_admin::calls;
 use meridian_admin::types::{
@@ -50,7 +50,7 @@ pub(super) async fn run(cluster: &Cluster, args: &RewindArgs, shell: &Shell) -> 
     }
     eprintln!("{}", describe(&request, &preview));
     if !args.yes {
-        confirm(&args.table).await?;
+        output::confirm(&format!("Rewind {}?", args.table)).await?;
     }
     let started = cluster.change(&calls::start_rewind(&request), None).await?;
     eprintln!(
@@ -125,17 +125,6 @@ fn left_text(result: &Value) -> String {
         format!("left alone: {} ({})\n", item["key"], item["reason"].as_str().unwrap_or_default())
     };
     result["left"].as_array().into_iter().flatten().map(line).collect()
-}
-
-async fn confirm(table: &str) -> anyhow::Result<()> {
-    eprint!("Rewind {table}? [y/N] ");
-    let reply = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?;
-    let reply = reply.transpose()?.unwrap_or_default();
-    ensure!(
-        matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"),
-        "not confirmed, so nothing was changed; --yes skips the question"
-    );
-    Ok(())
 }
 
 async fn follow(cluster: &Cluster, mut rewind: Rewind, items: u64) -> anyhow::Result<Rewind> {

@@ -7,9 +7,10 @@ use crate::cluster_tests::backup::splits::items;
 use crate::cluster_tests::backup::vaults::{back_up, backups, copies, fill, request_copy};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{change, eventually, put, set_recovery};
+use crate::cluster_tests::harness::testing::{answered, change, eventually, put, set_recovery};
 use crate::cluster_tests::splits::split;
-use meridian_admin::backend::{ArchivedSource, RestoreKind};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
+use meridian_admin::types::DeleteArchivedRequest;
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
@@ -145,6 +146,47 @@ async fn a_backup_is_a_full_one_if_recovery_is_disabled_before_it_is_verified() 
     restore(node, "restored", backup).await;
     assert_eq!(items(node, "restored").await, written);
     region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_clusters_objects_are_deleted_on_request_with_their_last_user() {
+    let (region, store, written) = start(Duration::MAX).await;
+    let node = region.node(1);
+    enable_recovery(node, 1).await;
+    let (backup, table) = (back_up(node, "b").await.0, node.table("t").unwrap().id.0);
+    let lost = node.archive.own_archive().unwrap();
+    let delete = async |node: &Node, number, backup| {
+        let (cluster, region) = (lost.cluster.clone(), lost.region.clone());
+        let request = DeleteArchivedRequest { cluster, region, number, backup, vault: None };
+        node.call(AdminCall::DeleteArchived(Box::new(request))).await
+    };
+    let refusal = delete(node, table, false).await.unwrap_err().to_string();
+    assert!(refusal.contains("belongs to this cluster"), "{refusal}");
+    let archive = region.archive.clone();
+    region.stop().await;
+
+    let other = Region::found(EngineKind::Memory, 8, archive).await;
+    let node = other.node(1);
+    let is_refused = |error: AdminError| error.to_string().contains("an hour after");
+    eventually("it may be running", async || {
+        delete(node, table, false).await.is_err_and(is_refused)
+    })
+    .await;
+    other.pass(DAY_MS).await;
+    answered(async || delete(node, table, false).await).await;
+    assert_eq!(store.names("/meta/").await, []);
+    let source = ArchivedSource {
+        is_backup: true,
+        cluster: Some(lost.cluster.clone()),
+        region: Some(lost.region.clone()),
+        ..from(&backup.to_string())
+    };
+    restored(node, source, "restored", None, RestoreKind::Usual).await;
+    assert_eq!(items(node, "restored").await, written);
+    answered(async || delete(node, backup, true).await).await;
+    assert_eq!(store.names(&lost.cluster).await, []);
+    assert!(matches!(delete(node, backup, true).await, Err(AdminError::NotFound(_))));
+    other.stop().await;
 }
 
 async fn stored_bytes(store: &FaultyStore, part: &str) -> u64 {
