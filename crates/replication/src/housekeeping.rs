@@ -8,7 +8,7 @@
 
 use crate::context::Replication;
 use crate::regions::has_generations;
-use meridian_base::{Hlc, Position, Received, TableId, Version};
+use meridian_base::{Hlc, JobToken, Position, Received, TableId, Version};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::STREAM_KEPT_MS;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
@@ -120,11 +120,28 @@ impl Cleaner {
         };
         let read: BTreeSet<u16> = marks.cursors.keys().filter_map(of).collect();
         let told: BTreeSet<u16> = marks.received.keys().map(|(region, _)| region.number).collect();
-        if read.is_subset(&wanted()) && told.is_subset(&heard()) {
+        // A region that has left the table cannot end its job any more.
+        let abandoned = || {
+            let (own, members) = (self.hosted.spec.region.number, heard());
+            let fences =
+                marks.job_fences.iter().map(|(&region, &number)| JobToken { region, number });
+            Vec::from_iter(fences.filter(|it| {
+                it.needs_tombstones()
+                    && it.region.number != own
+                    && !members.contains(&it.region.number)
+            }))
+        };
+        if read.is_subset(&wanted())
+            && told.is_subset(&heard())
+            && (marks.job_fences.is_empty() || abandoned().is_empty())
+        {
             return;
         }
         if !self.node.confirm_global().await {
             return;
+        }
+        for fence in abandoned() {
+            let _ = self.hosted.order(Order::FenceJobs(fence.next())).await;
         }
         for number in read.difference(&wanted()).copied() {
             for reader in [Consumer::Copy(number), Consumer::Region(number)] {

@@ -32,6 +32,7 @@ use std::time::Duration;
 const DELAY_PER_PARTITION: Duration = Duration::from_micros(250);
 /// How long one request of a peer keeps adding replicas, so that the response is in time.
 const FILL_BUDGET: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A larger backlog of one partition could outlast the hold of a takeover.
 const BACKLOG_CHANGES_MAX: u64 = 10_000;
 /// Records in one answer.
@@ -208,6 +209,14 @@ impl Replication {
                 self.note(PartitionId(partition), received.map_err(|e| e.to_string())?).await
             }
             RegionsRequest::Findings { partition, which, from } => {
+                // A rewind relies on these being complete.
+                if matches!(which, Findings::Missed) {
+                    let Some(hosted) = self.hosting.wake(PartitionId(partition)).await else {
+                        return Ok(RegionsAnswer::NotHere);
+                    };
+                    let caught_up = hosted.group.catch_up(CATCH_UP_TIMEOUT).await;
+                    caught_up.ok_or("its replica cannot catch up with the leader")?;
+                }
                 let Some(spec) = self.hosting.spec(PartitionId(partition)) else {
                     return Ok(RegionsAnswer::NotHere);
                 };

@@ -11,6 +11,12 @@ use meridian_control::region::{BulkCaller, TableRecord};
 use meridian_partition::{ConflictRecord, MissedWrite};
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::watch::holders;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// How long a partition that was asleep may take to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[async_trait]
 impl Host for Node {
@@ -49,6 +55,12 @@ async fn findings(
 ) -> Result<Vec<Vec<u8>>, Stop> {
     let catalog = node.catalog();
     let Some(record) = catalog.partition(partition) else { return Ok(Vec::new()) };
-    let holders = holders(&node.replication, record);
-    node.replication.findings(partition, &holders, which).await.map_err(Stop::Again)
+    let deadline = rt::now() + ELECTION_TIMEOUT;
+    loop {
+        let holders = holders(&node.replication, record);
+        match node.replication.findings(partition, &holders, which).await {
+            Err(_) if rt::now() < deadline => rt::sleep(RETRY_INTERVAL).await,
+            outcome => return outcome.map_err(Stop::Again),
+        }
+    }
 }

@@ -118,7 +118,22 @@ impl History {
         };
         let (mut doubts, is_unrecorded) =
             (Doubts::new(to_ms), precedes_records(node, table, to_ms));
+        let (state, global) = (node.control.region_state(), node.control.global_state());
+        // The writes that precede a missed one of such a region will never arrive.
+        let has_stopped = |region: u16| {
+            global.region_numbered(region).is_none_or(|(name, record)| {
+                record.status == RegionStatus::Lost
+                    || table.global.as_ref().is_none_or(|it| !it.replicas.contains_key(name))
+            })
+        };
         for partition in Vec::from_iter(table.retired().chain(table.partitions.iter().copied())) {
+            if state
+                .partitions()
+                .get(&partition)
+                .is_some_and(|it| !it.range.overlaps(&selection.range))
+            {
+                continue;
+            }
             let missed = host.missed_writes(partition).await?;
             let conflicts =
                 if is_unrecorded { host.conflicts(partition).await? } else { Vec::new() };
@@ -131,7 +146,10 @@ impl History {
                     None,
                 );
             }
-            missed.into_iter().for_each(|it| doubts.add(it));
+            for mut write in missed {
+                write.ends_gap |= has_stopped(write.version.region.number);
+                doubts.add(write);
+            }
             conflicts.into_iter().for_each(|it| doubts.add_conflict(it));
             advance();
         }
