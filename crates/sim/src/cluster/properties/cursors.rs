@@ -29,7 +29,10 @@ impl Cursors {
         for hosted in node.hosting.partitions().iter().filter(|it| it.spec.table == table.id) {
             let partition = hosted.spec.partition;
             for (consumer, cursor) in &hosted.replica.marks().cursors {
-                let checked = self.0.entry((site, partition, *consumer)).or_default();
+                // The backfill of an index supplies the items as of its first cursor, but not every change before it.
+                let first =
+                    if matches!(consumer, Consumer::Index(_)) { *cursor } else { Position(0) };
+                let checked = self.0.entry((site, partition, *consumer)).or_insert(first);
                 if *cursor <= *checked {
                     continue;
                 }
