@@ -270,7 +270,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The archive of {{ $labels.table }} is {{ $value | humanizeDuration }} behind: the loss of the cluster would cost so much now'
-          runbook: docs/operations/point-in-time-recovery.md
+          runbook: docs/operations/backups.md
       - alert: MeridianArchiveFails
         expr: increase(meridian_archive_failures_total[5m]) > 3
         for: 1m
@@ -278,7 +278,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Partitions are not archived; `admin tasks` says why'
-          runbook: docs/operations/point-in-time-recovery.md
+          runbook: docs/operations/backups.md
       - alert: MeridianArchiveDamaged
         expr: increase(meridian_archive_damaged_total[1h]) > 0
         labels:
@@ -293,7 +293,7 @@ groups:
           severity: warning
         annotations:
           summary: 'A restore waits for an object that is missing or damaged'
-          runbook: docs/operations/point-in-time-recovery.md
+          runbook: docs/operations/restore.md
       - alert: MeridianBackupOverdue
         expr: max by (table) (meridian_backup_overdue) > 0
         for: 5m
@@ -301,14 +301,14 @@ groups:
           severity: warning
         annotations:
           summary: 'A scheduled backup, copy or restore test of {{ $labels.table }} is overdue; `admin backup status` says which'
-          runbook: docs/operations/backup-plans.md
+          runbook: docs/operations/backups.md
       - alert: MeridianRestoreTestFailed
         expr: max by (table) (meridian_restore_test_failed) > 0
         labels:
           severity: critical
         annotations:
           summary: 'The newest backup of {{ $labels.table }} could not be restored; `admin backup status` says why'
-          runbook: docs/operations/backup-plans.md
+          runbook: docs/operations/backups.md
       - alert: MeridianTriggerBehind
         expr: max by (table, trigger) (meridian_trigger_lag_seconds) > 600
         for: 5m

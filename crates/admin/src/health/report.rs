@@ -32,8 +32,7 @@ impl Runbook {
     /// The name of the page, without its extension.
     pub fn page(self) -> &'static str {
         match self {
-            Runbook::Archive => "point-in-time-recovery",
-            Runbook::BackupPlans => "backup-plans",
+            Runbook::Archive | Runbook::BackupPlans => "backups",
             Runbook::Triggers => "triggers",
             Runbook::Degraded => "degraded",
             Runbook::Differences => "differences",

@@ -14,7 +14,7 @@ macro_rules! runbooks {
 
 /// The pages of every `Runbook`.
 const RUNBOOKS: &[(&str, &str)] = &runbooks!(
-    "backup-plans",
+    "backups",
     "degraded",
     "differences",
     "disk-full",
@@ -26,8 +26,8 @@ const RUNBOOKS: &[(&str, &str)] = &runbooks!(
     "lost-node",
     "lost-region",
     "new-region",
-    "point-in-time-recovery",
     "refused-access-keys",
+    "restore",
     "router-problems",
     "triggers"
 );

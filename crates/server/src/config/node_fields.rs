@@ -235,7 +235,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "archive_interval_s",
         "an integer from 1 to 60",
         "`1`",
-        "The interval between this node's uploads to the archive, from feature level 3. A longer one [costs fewer requests](../operations/point-in-time-recovery.md#cost), and loses more writes with the cluster.",
+        "The interval between this node's uploads to the archive, from feature level 3. A longer one [costs fewer requests](../operations/backups.md#cost), and loses more writes with the cluster.",
     ),
     doc(
         "archive_key_file",
