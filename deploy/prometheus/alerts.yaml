@@ -302,6 +302,13 @@ groups:
         annotations:
           summary: 'A scheduled backup, copy or restore test of {{ $labels.table }} is overdue; `admin backup status` says which'
           runbook: docs/operations/backups.md
+      - alert: MeridianBackupDamaged
+        expr: max by (table) (meridian_backups_damaged) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Backups of {{ $labels.table }} need a missing or damaged object; `admin backup list` names it'
+          runbook: docs/operations/backups.md
       - alert: MeridianRestoreTestFailed
         expr: max by (table) (meridian_restore_test_failed) > 0
         labels:

@@ -26,6 +26,7 @@ GAUGES = {
     "MeridianDataDiffers": ("meridian_comparison_differences", 1, 0),
     "MeridianComparisonsOverdue": ("meridian_comparisons_overdue", 1, 0),
     "MeridianBackupOverdue": ('meridian_backup_overdue{table="t"}', 1, 0),
+    "MeridianBackupDamaged": ('meridian_backups_damaged{table="t"}', 1, 0),
     "MeridianRestoreTestFailed": ('meridian_restore_test_failed{table="t"}', 1, 0),
     "MeridianTriggerBehind": ('meridian_trigger_lag_seconds{table="t",trigger="n"}', 900, 1),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
