@@ -25,6 +25,7 @@ const RUNBOOKS: &[(&str, &str)] = &runbooks!(
     "first-cluster",
     "lost-node",
     "lost-region",
+    "maintenance",
     "new-region",
     "refused-access-keys",
     "restore",
@@ -75,6 +76,11 @@ fn render(markdown: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_runbook_for_maintenance_is_embedded() {
+        assert!(find("maintenance").is_some());
+    }
 
     #[test]
     fn only_embedded_pages_are_linked() {
