@@ -30,7 +30,7 @@ const DELETED: &str = "deleted";
 const KEYS: u64 = 12;
 const HOUR_MS: u64 = 3_600_000;
 /// How far the clocks are ahead when the tables above are done.
-pub(super) const LAST_HOUR: u64 = 37 * 24;
+pub(super) const LAST_HOUR: u64 = 38 * 24;
 
 pub async fn run(world: &Arc<World>) {
     if !world.plan.enables(Event::DaysPass) {
@@ -66,6 +66,9 @@ pub async fn run(world: &Arc<World>) {
 
     aging.set_clocks(35 * 24 + 1).await;
     aging.write().await;
+    // The first backup after missed runs displaces none.
+    aging.await_backup(|it| is_planned(it) && it.id > planned.id && it.is_in(VAULT)).await;
+    aging.set_clocks(36 * 24 + 1).await;
     aging.await_removal(&planned).await;
     let left = aging.objects(&world.vault, "backups", planned.id.0);
     if !left.is_empty() {
