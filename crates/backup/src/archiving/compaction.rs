@@ -61,7 +61,7 @@ async fn plan(objects: &Objects, of: PartitionId, upto: Position) -> Result<Roun
     Ok(Round { parts, runs: runs(&segments) })
 }
 
-/// One round: deletes what was merged in the one before, unless somebody may be reading it, then merges. Returns the
+/// One round: deletes what was merged in the one before, unless a reader may need it, then merges. Returns the
 /// damage that it could not repair.
 pub async fn merge(
     objects: &Objects,

@@ -82,7 +82,7 @@ impl Archiver {
                     Command::Backup(BackupCommand::Covered { backup, partition, covered_ms });
                 self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
             } else if progress.checkpoint.commit_ms < *at_ms && closed.commit_ms >= *at_ms {
-                // Nothing more is written: the last check comes at once, as somebody may wait for the name.
+                // No write follows, so the last check is immediate: a client may be waiting for the name.
                 progress.checkpoint = closed;
                 progress.check_at = rt::now();
                 progress.check_base_at = progress.check_base_at.map(|_| rt::now());
