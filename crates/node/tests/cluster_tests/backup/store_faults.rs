@@ -373,7 +373,6 @@ async fn behind_a_damaged_base_the_one_before_it_serves() {
     for chunk in faults.base_chunks().await.iter().filter(|name| !first.contains(name)) {
         faults.store.damage(chunk).await;
     }
-    faults.compare(0).await;
     // Whoever reads all partitions begins again after each that is damaged, as an export does.
     let (at_ms, table) = (faults.moments.last().unwrap().0, faults.node().table("t").unwrap());
     let read = async || {
@@ -388,6 +387,8 @@ async fn behind_a_damaged_base_the_one_before_it_serves() {
         assert!(attempts < 10, "{why}");
     }
     assert!(attempts >= 2);
+    // Last, because a restore reports the damage, and the partitions then take new bases.
+    faults.compare(0).await;
     faults.region.stop().await;
 }
 
