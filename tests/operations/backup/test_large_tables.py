@@ -94,6 +94,9 @@ def test_a_backup_costs_the_same_at_any_size(program, folder, small_mb=100, larg
             until("the history has begun", lambda it=asked: "Latest" in str(call(node.url, *it)), 900)
             # It waits until the first base backups are verified.
             back_up(node.url, table)
+        # The engine's compactions and the kernel's writeback outlast the fill.
+        probe(program, node.url, "small", 3 * seconds).result()
+        os.sync()
         took_s, ratios = {}, {}
         for table in sizes:
             undisturbed, beside, times = [], [], []
