@@ -82,6 +82,12 @@ async fn import_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
         put(region.node(1), key, "v").await;
         rows += &format!("{}\n", json!({"Item": {"pk": {"S": key}}}));
     }
+    // A follower learns of a commit only with the next message from its leader.
+    eventually("node 3 has applied the writes", async || {
+        let hosted = region.node(3).hosting.partitions();
+        hosted.iter().map(|it| it.replica.header().items).sum::<u64>() == keys.len() as u64
+    })
+    .await;
     bucket.put(&"in/1.json".into(), rows.into()).await.unwrap();
     bucket.set(Fault::HoldsReads);
     let request =
