@@ -1,6 +1,7 @@
 """What backups and restores of large tables cost. Measure with a release build on an idle machine."""
 
 import base64
+import collections
 import concurrent.futures
 import contextlib
 import http.client
@@ -21,6 +22,7 @@ from support.single_node import SingleNode
 MB = 1_000_000
 BATCH_ITEMS = 25
 PAIRS = 3
+SETTLED_MS_MAX = 20
 COPY = "copy"
 
 
@@ -39,6 +41,18 @@ def p99_ms(running):
     result = running.result()
     assert result["errors"] == 0, result
     return result["latency_ms"]["p99"]
+
+
+def settle(program, endpoint, table):
+    """Waits until earlier work, such as compactions and the kernel's writeback, no longer shows in the latency."""
+    os.sync()
+    recent = collections.deque(maxlen=4)
+
+    def is_steady():
+        recent.append(p99_ms(probe(program, endpoint, table, 5)))
+        return len(recent) == recent.maxlen and max(recent) < 2 * min(recent) < 2 * SETTLED_MS_MAX
+
+    until("the latency is steady", is_steady, 600)
 
 
 def fill(node, table, megabytes, item_bytes):
@@ -94,9 +108,7 @@ def test_a_backup_costs_the_same_at_any_size(program, folder, small_mb=100, larg
             until("the history has begun", lambda it=asked: "Latest" in str(call(node.url, *it)), 900)
             # It waits until the first base backups are verified.
             back_up(node.url, table)
-        # The engine's compactions and the kernel's writeback outlast the fill.
-        probe(program, node.url, "small", 3 * seconds).result()
-        os.sync()
+        settle(program, node.url, "small")
         took_s, ratios = {}, {}
         for table in sizes:
             undisturbed, beside, times = [], [], []
@@ -187,7 +199,8 @@ def measure_latency(program, folder, bytes_per_s):
         # Each of the three nodes counts a third of the bytes, and a quarter more for reading them.
         target = Target(program, folder, held, f"restore_bytes_per_s_max = {int(bytes_per_s * 1.25 / 3)}\n")
         measure = lambda: p99_ms(probe(program, target.region.endpoint, "live", 5))
-        undisturbed, beside = [measure() for _ in range(1 + PAIRS)][1:], []
+        settle(program, target.region.endpoint, "live")
+        undisturbed, beside = [measure() for _ in range(PAIRS)], []
         took_s = target.restore(lambda: beside.append(measure()))
         print(f"p99 of {beside} ms instead of {undisturbed} ms")
         # The last measurement outlasts the restore.
