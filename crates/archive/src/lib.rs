@@ -34,7 +34,7 @@ pub use format::bundle::{BundleIndex, BundledSegment, bundle_head, bundle_index_
 pub use format::manifest::{Manifest, Pin};
 pub use format::meta::{ArchivedPartition, SleepingWatermarks, TableMeta, Watermark};
 pub use format::names::{ObjectName, Prefix, Subject, partition_of};
-pub use format::sealed::{PLAIN_BYTES_MAX, key_number, open, seal};
+pub use format::sealed::{PLAIN_BYTES_MAX, Sealed, open, seal};
 pub use format::segment::{ArchivedChange, LogSegment};
 pub use format::split::Split;
 pub use keys::{DataKey, KeyId, MasterKey, NONCE_BYTES};

@@ -16,7 +16,6 @@ mod tests;
 use crate::error::ArchiveError;
 use crate::format::body::{checked, damaged, put_checksum};
 use crate::keys::{DataKey, NONCE_BYTES, array};
-use meridian_base::codec::Reader;
 use meridian_base::packed::{pack, unpack};
 
 /// Largest plain content of an object: 64 MiB.
@@ -25,8 +24,9 @@ pub const PLAIN_BYTES_MAX: usize = 64 * 1024 * 1024;
 const MAGIC: [u8; 4] = *b"MRDA";
 const FORMAT: u8 = 1;
 const NUMBER_AT: usize = 5;
+const NONCE_AT: usize = NUMBER_AT + 4;
 /// Magic, format, data key, nonce.
-const HEADER_BYTES: usize = NUMBER_AT + 4 + NONCE_BYTES;
+const HEADER_BYTES: usize = NONCE_AT + NONCE_BYTES;
 
 /// The sealed form of `plain` for the object `name`, which is the whole name with the table's
 /// prefix. `nonce` is new and random.
@@ -55,40 +55,43 @@ pub fn open<'k>(
     name: &str,
     bytes: &[u8],
 ) -> Result<Vec<u8>, ArchiveError> {
-    let parts = Parts::read(name, bytes)?;
-    let key = keys(parts.number).ok_or_else(|| ArchiveError::UnknownKey {
-        object: name.to_owned(),
-        number: parts.number,
-    })?;
-    let packed = key
-        .decrypt(parts.nonce, parts.sealed, &bound(parts.header, name))
-        .ok_or_else(|| ArchiveError::Misplaced { object: name.to_owned() })?;
-    unpack(&packed, PLAIN_BYTES_MAX).map_err(|what| damaged(name, HEADER_BYTES, what))
+    let sealed = Sealed::check(name, bytes.to_vec())?;
+    let key = keys(sealed.key_number());
+    sealed.open(key, name)
 }
 
-/// The number of the data key that opens a sealed object. Error: `Damaged`.
-pub fn key_number(name: &str, bytes: &[u8]) -> Result<u32, ArchiveError> {
-    Ok(Parts::read(name, bytes)?.number)
+/// The bytes of a sealed object whose checksum matches.
+pub struct Sealed {
+    /// Without the checksum, and at least as long as the header.
+    bytes: Vec<u8>,
 }
 
-struct Parts<'a> {
-    header: &'a [u8],
-    number: u32,
-    nonce: [u8; NONCE_BYTES],
-    sealed: &'a [u8],
-}
+impl Sealed {
+    /// Error: `Damaged`.
+    pub fn check(name: &str, mut bytes: Vec<u8>) -> Result<Self, ArchiveError> {
+        let length = checked(name, &bytes, MAGIC, FORMAT)?.len();
+        if length < HEADER_BYTES {
+            return Err(damaged(name, bytes.len(), "the data is truncated"));
+        }
+        bytes.truncate(length);
+        Ok(Sealed { bytes })
+    }
 
-impl<'a> Parts<'a> {
-    fn read(name: &str, bytes: &'a [u8]) -> Result<Self, ArchiveError> {
-        let body = checked(name, bytes, MAGIC, FORMAT)?;
-        let short = |_| damaged(name, bytes.len(), "the data is truncated");
-        let mut reader = Reader::new(body);
-        let header = reader.take(HEADER_BYTES).map_err(short)?;
-        let mut fields = Reader::new(header);
-        fields.take(NUMBER_AT).map_err(short)?;
-        let number = fields.u32().map_err(short)?;
-        let nonce = array(fields.take(NONCE_BYTES).map_err(short)?);
-        Ok(Parts { header, number, nonce, sealed: reader.rest() })
+    /// The number of the data key that opens it.
+    pub fn key_number(&self) -> u32 {
+        u32::from_be_bytes(array(&self.bytes[NUMBER_AT..NONCE_AT]))
+    }
+
+    /// Decrypts it in place, and returns the plain content. Errors: `Damaged`, `UnknownKey`, `Misplaced`.
+    pub fn open(mut self, key: Option<&DataKey>, name: &str) -> Result<Vec<u8>, ArchiveError> {
+        let number = self.key_number();
+        let key =
+            key.ok_or_else(|| ArchiveError::UnknownKey { object: name.to_owned(), number })?;
+        let (header, text) = self.bytes.split_at_mut(HEADER_BYTES);
+        let packed = key
+            .decrypt(array(&header[NONCE_AT..]), text, &bound(header, name))
+            .ok_or_else(|| ArchiveError::Misplaced { object: name.to_owned() })?;
+        unpack(packed, PLAIN_BYTES_MAX).map_err(|what| damaged(name, HEADER_BYTES, what))
     }
 }
 

@@ -19,13 +19,12 @@ mod tests;
 
 use crate::error::ArchiveError;
 use crate::format::body::put_checksum;
-use aes_gcm::aead::{Aead, KeyInit, Payload};
-use aes_gcm::{Aes256Gcm, Nonce};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use meridian_base::codec::Reader;
 use meridian_base::hex;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
 use std::fmt;
 
@@ -150,7 +149,7 @@ impl MasterKey {
         let key = keys.find(|key| key.id == needed);
         let key = key.ok_or(ArchiveError::WrongKey { needed, given: self.id })?;
         let header = body.get(..HEADER_BYTES).unwrap_or_default();
-        decrypt(&key.secret, nonce, reader.rest(), header)
+        decrypt(&key.secret, nonce, &mut reader.rest().to_vec(), header)
             .and_then(|plain| plain.try_into().ok())
             .map(|secret| DataKey { number, secret })
             .ok_or_else(|| damaged(HEADER_BYTES, "the master key cannot decrypt it"))
@@ -191,13 +190,13 @@ impl DataKey {
         encrypt(&self.secret, nonce, plain, bound)
     }
 
-    /// Opens what [`DataKey::encrypt`] sealed; none when key, nonce or what it is bound to differ.
-    pub(crate) fn decrypt(
+    /// Reverses [`DataKey::encrypt`] in place; none if the key, the nonce or `bound` differs.
+    pub(crate) fn decrypt<'t>(
         &self,
         nonce: [u8; NONCE_BYTES],
-        sealed: &[u8],
+        sealed: &'t mut [u8],
         bound: &[u8],
-    ) -> Option<Vec<u8>> {
+    ) -> Option<&'t [u8]> {
         decrypt(&self.secret, nonce, sealed, bound)
     }
 }
@@ -214,19 +213,26 @@ fn encrypt(
     plain: &[u8],
     bound: &[u8],
 ) -> Vec<u8> {
-    Aes256Gcm::new(secret.into())
-        .encrypt(&Nonce::from(nonce), Payload { msg: plain, aad: bound })
-        .expect("AES-GCM refuses only more than 64 GiB")
+    let mut text = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
+    text.extend_from_slice(plain);
+    cipher(secret)
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(bound), &mut text)
+        .expect("AES-GCM refuses only more than 64 GiB");
+    text
 }
 
-fn decrypt(
+fn decrypt<'t>(
     secret: &[u8; KEY_BYTES],
     nonce: [u8; NONCE_BYTES],
-    sealed: &[u8],
+    sealed: &'t mut [u8],
     bound: &[u8],
-) -> Option<Vec<u8>> {
-    let payload = Payload { msg: sealed, aad: bound };
-    Aes256Gcm::new(secret.into()).decrypt(&Nonce::from(nonce), payload).ok()
+) -> Option<&'t [u8]> {
+    let nonce = Nonce::assume_unique_for_key(nonce);
+    Some(cipher(secret).open_in_place(nonce, Aad::from(bound), sealed).ok()?)
+}
+
+fn cipher(secret: &[u8; KEY_BYTES]) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret).expect("the key has 32 bytes"))
 }
 
 /// The bytes as an array; both lengths are `N` wherever it is called.

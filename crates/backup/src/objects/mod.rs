@@ -31,8 +31,8 @@ use crate::workspace::Workspace;
 use futures_util::stream;
 use futures_util::stream::StreamExt;
 use meridian_archive::{
-    ArchiveError, BaseBackupEnd, DataKey, MasterKey, NONCE_BYTES, ObjectName, Prefix, Subject,
-    TableMeta, open, seal, unbroken,
+    ArchiveError, BaseBackupEnd, DataKey, MasterKey, NONCE_BYTES, ObjectName, Prefix, Sealed,
+    Subject, TableMeta, seal, unbroken,
 };
 use meridian_base::{Clock, PartitionId, Position, boxed};
 use meridian_derive::ThreadSafe;
@@ -246,12 +246,11 @@ impl Objects {
 
     async fn open(&self, name: &ObjectName, sealed: Vec<u8>) -> Result<Vec<u8>, ObjectError> {
         let whole = self.name_of(name);
-        let number = meridian_archive::key_number(&whole, &sealed)?;
-        let key = self.stored_key(number).await?;
-        if sealed.len() <= INLINE_BYTES_MAX {
-            return Ok(open(|_| key.as_ref(), &whole, &sealed)?);
-        }
-        Ok(rt::blocking(move || open(|_| key.as_ref(), &whole, &sealed)).await?)
+        let is_small = sealed.len() <= INLINE_BYTES_MAX;
+        let sealed = Sealed::check(&whole, sealed)?;
+        let key = self.stored_key(sealed.key_number()).await?;
+        let open = move || sealed.open(key.as_ref(), &whole);
+        Ok(if is_small { open() } else { rt::blocking(open).await }?)
     }
 
     /// Encrypts a small value that is stored outside the archive. `label` takes the place of an object's name.
@@ -268,8 +267,9 @@ impl Objects {
         label: &str,
         sealed: &[u8],
     ) -> Result<Vec<u8>, ObjectError> {
-        let key = self.stored_key(meridian_archive::key_number(label, sealed)?).await?;
-        Ok(open(|_| key.as_ref(), label, sealed)?)
+        let sealed = Sealed::check(label, sealed.to_vec())?;
+        let key = self.stored_key(sealed.key_number()).await?;
+        Ok(sealed.open(key.as_ref(), label)?)
     }
 
     /// Seals and stores an object, and returns its size.

@@ -14,8 +14,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// Bytes of one read from a file. The library's own stream switches threads for every 8 KiB.
-const FILE_READ_BYTES: u64 = 512 * 1024;
+/// Bytes of one read from a file, which is enough for most objects. The library's own stream switches threads for
+/// every 8 KiB.
+const FILE_READ_BYTES: u64 = 8 * 1024 * 1024;
 /// Most bytes that are allocated on the strength of a response header.
 const PREALLOCATED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -37,6 +38,22 @@ pub struct Download {
     pub bytes: Vec<u8>,
     /// The part of the object that has not arrived yet.
     missing: Range<u64>,
+}
+
+impl Download {
+    /// An object that arrives in one piece is not copied.
+    fn append(&mut self, piece: Bytes) {
+        self.missing.start += piece.len() as u64;
+        if self.bytes.is_empty() {
+            if self.missing.is_empty() {
+                self.bytes = piece.into();
+                return;
+            }
+            let rest = (self.missing.end - self.missing.start).min(PREALLOCATED_BYTES_MAX);
+            self.bytes.reserve(piece.len() + to_usize(rest));
+        }
+        self.bytes.extend_from_slice(&piece);
+    }
 }
 
 impl Store {
@@ -103,13 +120,12 @@ impl Store {
         }
         let download = download.get_or_insert_with(|| Download {
             meta: response.meta.clone(),
-            bytes: Vec::with_capacity(to_usize(size.min(PREALLOCATED_BYTES_MAX))),
+            bytes: Vec::new(),
             missing: response.range.clone(),
         });
         let mut body = body(response);
         while let Some(bytes) = within(timeout, body.try_next()).await? {
-            download.bytes.extend_from_slice(&bytes);
-            download.missing.start += bytes.len() as u64;
+            download.append(bytes);
         }
         drop(permit);
         if download.missing.is_empty() {

@@ -11,6 +11,10 @@ fn key() -> DataKey {
     DataKey::new(7, [9; 32])
 }
 
+fn key_number(name: &str, bytes: &[u8]) -> Result<u32, ArchiveError> {
+    Ok(Sealed::check(name, bytes.to_vec())?.key_number())
+}
+
 fn open_with(key: &DataKey, name: &str, bytes: &[u8]) -> Result<Vec<u8>, ArchiveError> {
     open(|number| (number == key.number()).then_some(key), name, bytes)
 }
