@@ -269,6 +269,18 @@ routes! {
     disable_key(id): POST "/admin/key/{id}/off" => KeyChanged;
     /// Deletes an access key.
     remove_key(id): POST "/admin/key/{id}/remove" => KeyChanged;
+    /// The recovery objectives, and the limits that they set for the tables of the node's region.
+    objectives(): GET "/admin/objectives" => Objectives;
+    /// Creates or replaces a recovery objective. Requires feature level 4.
+    set_objective(): POST "/admin/objectives/set", Objective => Empty;
+    /// Removes a recovery objective.
+    remove_objective(): POST "/admin/objectives/remove", RemoveObjectiveRequest => Empty;
+    /// The drills and outages that the cluster has recorded.
+    runs(): GET "/admin/runs", RunsQuery => Runs;
+    /// Records a drill or an outage. Requires feature level 4.
+    record_run(): POST "/admin/runs/record", Run => Empty;
+    /// The newest measurement of each table for the loss of each region.
+    measurements(): GET "/admin/runs/measurements" => Measurements;
     /// The node's injected faults.
     faults(): GET "/admin/faults" => NodeFaults;
     /// The members of the cluster, also while the node is crashed.
