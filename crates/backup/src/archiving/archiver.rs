@@ -12,15 +12,15 @@
 
 mod backups;
 mod bases;
+mod rollback;
 mod splits;
 mod tail;
 
 use crate::archive::Archive;
-use crate::archiving::base_backup::BaseBackupView;
 use crate::archiving::description::Description;
 use crate::archiving::log::{Interrupted, LogWriter};
 use crate::archiving::maintenance::{Kept, Maintenance, keep_from_ms, offered_ms};
-use crate::archiving::readback::{begin_history, close_gaps, repair_log};
+use crate::archiving::readback::{close_gaps, repair_log};
 use crate::objects::{MARKER_MS, ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
 use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
@@ -260,13 +260,11 @@ impl Archiver {
         watermark: Position,
         inherited: Option<BaseBackupEnd>,
     ) -> Result<Progress, Interrupted> {
-        let stored = match self.read_again(cursor, watermark, inherited).await? {
-            Some(stored) => stored,
-            None => {
-                let view = BaseBackupView::open(&self.hosted).await?;
-                begin_history(&self.objects, view.end).await?;
-                Reached::starting_with(view.store(&self.hosted, &self.objects).await?)
-            }
+        let stored = match self.read_again(cursor, watermark, inherited).await {
+            Ok(Some(stored)) => stored,
+            Ok(None) => self.restart_history(false).await?,
+            Err(Interrupted::Diverged) => self.restart_history(true).await?,
+            Err(error) => return Err(error),
         };
         let Reached { base, archived, history_start: based, segments: unchecked } = stored;
         let since = self.objects.segment_sizes(base.partition, base.position).await?;
@@ -306,6 +304,7 @@ impl Archiver {
         let Some(found) = stored(&self.objects, partition, cursor, inherited).await? else {
             return Ok(None);
         };
+        self.check_continuity(&found, cursor).await?;
         let Reached { base, archived: reached, history_start, mut segments } = found;
         if reached < cursor
             && base.closed_ms.saturating_add(BASED_WITHIN_MS) < self.recovery.since_ms

@@ -36,6 +36,13 @@ pub enum Interrupted {
         "a backup needs {0}, which has other items than its partition; the next write allows a new base backup"
     )]
     Pinned(String),
+    #[error("the archive has changes that the partition has lost")]
+    Diverged,
+    #[error(
+        "the partition has lost archived changes; archiving resumes when its change log, now at {position}, has \
+         passed {end}. See docs/operations/damaged-data.md"
+    )]
+    RolledBack { position: Position, end: Position },
     /// The change log lacks what is not archived.
     #[error(transparent)]
     Gap(Gap),

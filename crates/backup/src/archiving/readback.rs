@@ -8,6 +8,7 @@
 //! - A base counts only when all of it was read, opened and decoded.
 //! - A damaged segment is deleted only once other segments cover all of it. Until then its name
 //!   serves as a placeholder.
+//! - An intact segment that a backup needs is never replaced, even if the change log contradicts it.
 //! - A damaged base is discarded only if another base exists and a second read also fails.
 //!
 //! Tested by `cluster_tests/backup/store_faults.rs`.
@@ -15,7 +16,9 @@
 use crate::archiving::log::{Interrupted, LogWriter};
 use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use crate::restore::reading::chunk;
-use meridian_archive::{ArchiveError, ArchivedItem, BaseBackupEnd, LogSegment, ObjectName};
+use meridian_archive::{
+    ArchiveError, ArchivedItem, BaseBackupEnd, LogSegment, ObjectName, is_pinned,
+};
 use meridian_base::Position;
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -29,7 +32,8 @@ const BETWEEN_CHUNKS: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 ///
-/// `Gap` when the change log does not hold a change any more that the store has lost; the store's.
+/// `Gap` when the change log does not hold a change any more that the store has lost; `Diverged` when
+/// it contradicts a segment that a backup may need; the store's.
 pub async fn repair_log(
     log: &LogWriter,
     names: &mut Vec<ObjectName>,
@@ -159,11 +163,24 @@ pub async fn give_up_base(objects: &Objects, base: BaseBackupEnd) -> Result<(), 
     objects.delete(&[ObjectName::BaseBackupEnd { partition, position }]).await
 }
 
+async fn download(
+    objects: &Objects,
+    name: &ObjectName,
+) -> Result<Result<LogSegment, ArchiveError>, ObjectError> {
+    let decode = |plain: Vec<u8>| Ok(LogSegment::decode(&objects.name_of(name), &plain)?);
+    as_put(objects.must(name).await.and_then(decode))
+}
+
+/// Whether a segment is intact, but has another change than the change log.
+pub async fn contradicts(log: &LogWriter, name: &ObjectName) -> Result<bool, Interrupted> {
+    let Ok(segment) = download(&log.objects, name).await? else { return Ok(false) };
+    Ok(differs(log, &segment).await?.is_some())
+}
+
 /// Why a segment is not as it was put; none when it is.
 async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>, Interrupted> {
     let object = log.objects.name_of(name);
-    let decode = |plain: Vec<u8>| Ok(LogSegment::decode(&object, &plain)?);
-    let segment = match as_put(log.objects.must(name).await.and_then(decode))? {
+    let segment = match download(&log.objects, name).await? {
         Ok(segment) => segment,
         Err(error) => return Ok(Some(error)),
     };
@@ -172,6 +189,12 @@ async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>
         Some(format!("it holds the changes {first} to {last}"))
     } else {
         let differs = differs(log, &segment).await?;
+        if differs.is_some() {
+            let pins = log.objects.pins_for_deletion(partition).await?;
+            if pins.is_none_or(|pins| is_pinned(&pins, name)) {
+                return Err(Interrupted::Diverged);
+            }
+        }
         differs.map(|at| format!("its change {at} differs from the change log"))
     };
     Ok(what.map(|what| ArchiveError::Damaged { object, offset: 0, what }))

@@ -119,8 +119,10 @@ impl Archiver {
         let inherited = self.inherit().await?;
         let stored = self.stored_watermark(split.parent).await?;
         let promised = stored.map(|mark| mark.position).unwrap_or_default();
-        let Some(mut reached) = self.read_again(cursor, promised, inherited).await? else {
-            return Ok(false);
+        let mut reached = match self.read_again(cursor, promised, inherited).await {
+            Ok(Some(reached)) => reached,
+            Ok(None) | Err(Interrupted::Diverged) => return Ok(false),
+            Err(error) => return Err(error),
         };
         if rt::is_planted(rt::Planted::UnarchivedParent) {
             self.log.put_watermark(split.position, split.commit_ms).await?;

@@ -8,6 +8,7 @@ use crate::cluster_tests::backup::vaults::{back_up, backups, copies, fill, reque
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, change, eventually, put, set_recovery};
+use crate::cluster_tests::recovery::damage::copy;
 use crate::cluster_tests::splits::split;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
 use meridian_admin::types::DeleteArchivedRequest;
@@ -21,6 +22,7 @@ use meridian_control::region::BackupRecord;
 use meridian_node::Node;
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
+use object_store::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -187,6 +189,73 @@ async fn a_lost_clusters_objects_are_deleted_on_request_with_their_last_user() {
     assert_eq!(store.names(&lost.cluster).await, []);
     assert!(matches!(delete(node, backup, true).await, Err(AdminError::NotFound(_))));
     other.stop().await;
+}
+
+/// The objects whose names contain one of some parts.
+async fn stored_objects(store: &FaultyStore, parts: &[&str]) -> Vec<(Path, Vec<u8>)> {
+    let mut objects = Vec::new();
+    for part in parts {
+        for name in store.names(part).await {
+            let bytes = store.get(&name).await.unwrap().bytes().await.unwrap();
+            objects.push((name, bytes.to_vec()));
+        }
+    }
+    objects
+}
+
+async fn start_nodes(region: &mut Region) {
+    for id in 1..=3 {
+        region.start_node(id).await;
+    }
+    region.is_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_positions_after_a_rollback_change_no_backup_and_mislead_no_new_one() {
+    let store = Arc::new(FaultyStore::new());
+    let check_every = Duration::from_millis(200);
+    let mut region = Region::start_with(EngineKind::Lsm, store.clone(), check_every).await;
+    let mut written: Content = (0..20).map(|n| (format!("k{n}"), String::new())).collect();
+    write(region.node(1), &mut written, "kept").await;
+    enable_recovery(region.node(1), 1).await;
+    region.stop_nodes().await;
+    (1..=3).for_each(|id| copy(&region.data(id), &region.data(10 + id)));
+    start_nodes(&mut region).await;
+    write(region.node(1), &mut written.clone(), "lost").await;
+    let lost = back_up(region.node(1), "lost").await;
+    assert!(record(region.node(1), lost).is_manifest());
+    region.stop_nodes().await;
+    let pinned = stored_objects(&store, &["/log/", "/pins/"]).await;
+    // No node has evidence of a rollback of all of them, so they run as if it had been accepted.
+    for id in 1..=3 {
+        std::fs::remove_dir_all(region.data(id)).unwrap();
+        std::fs::rename(region.data(10 + id), region.data(id)).unwrap();
+    }
+    start_nodes(&mut region).await;
+
+    let node = region.node(1);
+    let awaits_repair = || node.table("t").unwrap().awaits_archive_repair();
+    let behind = back_up(node, "behind").await;
+    assert!(!record(node, behind).is_manifest() && awaits_repair());
+    restore(node, "behind", behind).await;
+    assert_eq!(items(node, "behind").await, written);
+
+    // A partition that has not found the rollback yet does so by comparing the changes.
+    write(node, &mut written, "at the same positions").await;
+    write(node, &mut written, "at new positions").await;
+    let written_ms = node.now_ms();
+    eventually("the history has restarted", async || {
+        latest_ms(node).await > written_ms && !awaits_repair()
+    })
+    .await;
+    let later = back_up(node, "later").await;
+    assert!(record(node, later).is_manifest());
+    restore(node, "later", later).await;
+    assert_eq!(items(node, "later").await, written);
+    for (name, bytes) in pinned {
+        assert_eq!(store.get(&name).await.unwrap().bytes().await.unwrap(), bytes, "{name}");
+    }
+    region.stop().await;
 }
 
 async fn stored_bytes(store: &FaultyStore, part: &str) -> u64 {
