@@ -122,13 +122,16 @@ pub(super) async fn collect(
         keep_from_ms(offered_ms(period, users.deleted_ms.unwrap_or(users.now_ms)), &users.reads);
     let asked = rt::now();
     let marks = each(&former, |id| async move {
-        // A damaged watermark may be a recent one.
         let mark = as_put(match has_expired {
             // The bundles can outlast a history.
             true => objects.own_watermark(id).await,
             false => objects.watermark_since(id, asked).await,
         })?;
-        Ok(mark.map_or(Some(u64::MAX), |mark| mark.map(|it| it.commit_ms)))
+        Ok(match mark {
+            Ok(mark) => mark.map(|it| it.commit_ms),
+            // Nothing repairs it any more. Its time was not after its upload.
+            Err(_) => Some(objects.watermark_upload_ms(id).await?.unwrap_or(u64::MAX)),
+        })
     });
     let marks = marks.await?;
     let is_over = !is_needed && marks.iter().flatten().all(|ms| *ms < former_ms);

@@ -507,3 +507,22 @@ fn a_scrub_names_the_backups_that_need_a_damaged_object() {
         assert!(errors[0].1.contains(&objects.name_of(&lost)), "{errors:?}");
     });
 }
+
+#[test]
+fn a_history_with_a_damaged_watermark_expires_after_its_recovery_period() {
+    block_on(async {
+        let mut world = World::new().await;
+        world.write(0, 2).await;
+        world.toggle_recovery().await;
+        let (objects, partition) = (world.objects(), world.partitions[0].id);
+        objects.put(&ObjectName::Watermark { partition }, vec![0xff]).await.unwrap();
+        assert!(objects.own_watermark(partition).await.is_err());
+        // The store has its own clock.
+        let upload_ms = objects.watermark_upload_ms(partition).await.unwrap().unwrap();
+        for (days, is_kept) in [(1, true), (3, false)] {
+            world.wall.0.store(upload_ms + days * DAY_MS, Relaxed);
+            world.collect(Scope::Unarchived, None).await;
+            assert_eq!(!objects.list("").await.unwrap().is_empty(), is_kept, "after {days} days");
+        }
+    });
+}

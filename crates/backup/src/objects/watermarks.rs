@@ -8,6 +8,8 @@ use futures_util::future::{try_join, try_join_all};
 use meridian_archive::{LogSegment, ObjectName, SleepingWatermarks, Subject, Watermark};
 use meridian_base::{PartitionId, Position};
 use meridian_runtime as rt;
+use object_store::ObjectMeta;
+use object_store::path::Path;
 use std::sync::Arc;
 
 /// A watermark that is younger was just stored by the partition's leader: no list is read for it.
@@ -56,6 +58,20 @@ impl Objects {
         let plain = self.get(&name).await?;
         let read = plain.map(|plain| Watermark::decode(&self.name_of(&name), &plain)).transpose();
         Ok(read?)
+    }
+
+    /// When the partition's own watermark was uploaded; none if it is missing or the store does not tell.
+    pub(crate) async fn watermark_upload_ms(
+        &self,
+        of: PartitionId,
+    ) -> Result<Option<u64>, ObjectError> {
+        let folder = Path::from(format!("{}/{}", self.prefix, ObjectName::partition_prefix(of)));
+        let path = self.path(&ObjectName::Watermark { partition: of });
+        let upload_ms = |object: ObjectMeta| {
+            let ms = u64::try_from(object.last_modified.timestamp_millis()).ok()?;
+            (object.location == path && ms > 0).then_some(ms)
+        };
+        Ok(self.store.list(&folder, None, upload_ms).await?.pop())
     }
 
     async fn listed_watermark(
