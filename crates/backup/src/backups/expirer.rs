@@ -5,9 +5,10 @@
 use super::collection::{Scope, Users, collect};
 use crate::archive::Archive;
 use crate::archiving::maintenance::DAY_MS;
+use crate::objects::ObjectError;
 use async_trait::async_trait;
-use meridian_archive::Subject;
-use meridian_base::TableId;
+use meridian_archive::{ObjectName, Subject};
+use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
@@ -32,9 +33,16 @@ impl Expirer {
     async fn expire_all(&self) -> Result<(), String> {
         let Some(owner) = self.node.own_archive() else { return Ok(()) };
         let mut outcome = Ok(());
-        for subject in
-            self.node.archived_subjects(&owner).await.map_err(|error| error.to_string())?
-        {
+        let subjects =
+            self.node.archived_subjects(&owner).await.map_err(|error| error.to_string())?;
+        // First, because a manifest keeps its pins.
+        for subject in &subjects {
+            if let Subject::Backup(backup) = *subject {
+                let deleted = self.delete_late_manifest(backup).await;
+                outcome = deleted.map_err(|error| error.to_string()).and(outcome);
+            }
+        }
+        for subject in subjects {
             if let Subject::Table(table) = subject
                 && subject != Subject::REGION
             {
@@ -42,6 +50,20 @@ impl Expirer {
             }
         }
         outcome
+    }
+
+    /// Deletes a manifest that a deposed leader has stored after its backup was removed. An outdated state suffices,
+    /// because a removed backup never returns.
+    async fn delete_late_manifest(&self, backup: BackupId) -> Result<(), ObjectError> {
+        let state = self.node.control.region_state();
+        if backup <= state.last_backup()
+            && !state.all_backups().contains_key(&backup)
+            && let Some(objects) = self.node.objects_of(Subject::Backup(backup))
+            && objects.stored_bytes(&ObjectName::Manifest).await?.is_some()
+        {
+            objects.delete_backup().await?;
+        }
+        Ok(())
     }
 }
 

@@ -203,6 +203,30 @@ async fn stored_objects(store: &FaultyStore, parts: &[&str]) -> Vec<(Path, Vec<u
     objects
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manifest_that_arrives_after_its_backup_was_removed_goes_with_its_pins() {
+    let (region, store, _) = start(Duration::MAX).await;
+    let node = region.node(1);
+    enable_recovery(node, 1).await;
+    let parts = ["/backups/", "/pins/"];
+    back_up(node, "kept").await;
+    let kept = stored_objects(&store, &parts).await;
+    let removed = back_up(node, "removed").await;
+    let both = stored_objects(&store, &parts).await;
+    remove(node, removed).await;
+    // As the uploads of a deposed leader would.
+    for (name, bytes) in both {
+        store.put(&name, bytes.into()).await.unwrap();
+    }
+    region.pass(DAY_MS).await;
+    let expected = Vec::from_iter(kept.into_iter().map(|(name, _)| name));
+    eventually("only the other backup is left", async || {
+        [store.names(parts[0]).await, store.names(parts[1]).await].concat() == expected
+    })
+    .await;
+    region.stop().await;
+}
+
 async fn start_nodes(region: &mut Region) {
     for id in 1..=3 {
         region.start_node(id).await;
