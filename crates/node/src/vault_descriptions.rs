@@ -185,10 +185,8 @@ fn table(table: &TableRecord) -> DescribedTable {
         ("deletion protection", table.definition.deletion_protection),
         ("point-in-time recovery", own.recovery.is_some()),
         ("tags", !own.tags.is_empty()),
-        (
-            "overrides or auto scaling",
-            !table.definition.overrides.is_empty() || !table.definition.scaling.is_empty(),
-        ),
+        ("overrides", !table.definition.overrides.is_empty()),
+        (DescribedTable::AUTO_SCALING, !table.definition.scaling.is_empty()),
     ];
     let settings = settings.into_iter().filter(|(_, is_set)| *is_set && table.global.is_some());
     let kinesis = table.live_kinesis().filter(|it| it.status != KinesisStatus::Disabling);

@@ -69,6 +69,11 @@ pub struct DescribedTable {
     pub regional_settings: Vec<String>,
 }
 
+impl DescribedTable {
+    /// The only kind of regional setting that a restore drops even in the region of the copy.
+    pub const AUTO_SCALING: &str = "auto scaling";
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KinesisStream {

@@ -5,7 +5,7 @@
 //! - Only a table that was restored from the lost cluster's copies is changed.
 //! - Each step adds what is missing, and replaces no setting that a table already has.
 //!
-//! Tested by `tests/operations/backup/test_vault_recovery.py`.
+//! Tested below and by `tests/operations/backup/test_vault_recovery.py`.
 
 use super::placement::{Placement, RegionMap, lacks, place};
 use super::report::{Report, time};
@@ -16,8 +16,9 @@ use anyhow::ensure;
 use futures_util::{StreamExt, stream};
 use meridian_admin::calls;
 use meridian_admin::types::{
-    Archived, FillRequest, MoveRequest, RecoverStrongRequest, RecoveredTable, RegionsQuery,
-    ReplicaState, RestoreJobRequest, RestorePurpose, SetRpoRequest, ShareReadsRequest,
+    Archived, DescribedTable, FillRequest, MoveRequest, RecoverStrongRequest, RecoveredTable,
+    RegionsQuery, ReplicaState, RestoreJobRequest, RestorePurpose, SetRpoRequest,
+    ShareReadsRequest,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -115,11 +116,13 @@ impl Recovery<'_> {
             );
         }
         for (lost, listed) in &table.listings {
-            // The restored table has the settings of the copy's region.
-            let is_restored = |it: &&str| *lost == region_of(&copy.region) && *it == placement.home;
-            let region = map.get(lost).filter(|it| !is_restored(it));
-            if let Some(region) = region.filter(|_| !listed.regional_settings.is_empty()) {
-                let settings = listed.regional_settings.join(", ");
+            let Some(region) = map.get(lost) else { continue };
+            // The restored table has the other settings of the copy's region.
+            let is_restored = *lost == region_of(&copy.region) && region == placement.home;
+            let mut settings = listed.regional_settings.clone();
+            settings.retain(|it| !is_restored || it == DescribedTable::AUTO_SCALING);
+            if !settings.is_empty() {
+                let settings = settings.join(", ");
                 report.warn(
                     subject,
                     format!("set again in {region} what its replica in {lost} had: {settings}"),
@@ -401,4 +404,33 @@ async fn set_routes(target: &Target, all: &mut [Recovery<'_>]) -> anyhow::Result
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::backup::recover::selection::tests::copy;
+
+    #[test]
+    fn auto_scaling_is_reported_as_dropped_in_the_region_of_the_copy_too() {
+        let regional_settings = vec!["tags".to_owned(), DescribedTable::AUTO_SCALING.to_owned()];
+        let listed = DescribedTable { regional_settings, ..DescribedTable::default() };
+        let copy = copy(("a", 1), (1, "t"), 5);
+        let mut table = Table::default();
+        table.regions = vec!["a", "b"];
+        table.listings = vec![("a", &listed), ("b", &listed)];
+        table.copies = vec![&copy];
+        let active = vec!["a".to_owned(), "b".to_owned()];
+        let catalog: Catalog = active.iter().map(|it| (it.clone(), BTreeMap::new())).collect();
+        let map = RegionMap { active, renamed: BTreeMap::new() };
+        let mut report = Report::default();
+        plan(&table, &[&copy], (&map, &catalog), &mut report).unwrap();
+        assert_eq!(
+            Vec::from_iter(report.warnings.iter().filter_map(|it| it["warning"].as_str())),
+            [
+                "set again in a what its replica in a had: auto scaling",
+                "set again in b what its replica in b had: tags, auto scaling",
+            ]
+        );
+    }
 }
