@@ -167,6 +167,26 @@ impl Faults {
         eventually("the table is gone", async || node.table(name).is_none()).await;
     }
 
+    /// Takes a base backup of each partition, which closes the last moment.
+    async fn take_bases(&self) {
+        let (objects, at_ms) = (objects_of(self.node()), self.moments.last().unwrap().0);
+        for partition in self.node().table("t").unwrap().partitions.clone() {
+            eventually("a base backup is stored", async || {
+                for node in self.region.nodes.values() {
+                    node.hosting.want(partition, true);
+                    if let Some(hosted) = node.hosting.partition(partition)
+                        && let Ok(view) = BaseBackupView::open(&hosted).await
+                        && view.end.closed_ms >= at_ms
+                    {
+                        return view.store(&hosted, &objects).await.is_ok();
+                    }
+                }
+                false
+            })
+            .await;
+        }
+    }
+
     /// Stops each node in turn and starts it again, so that every partition gets another leader.
     async fn lead_elsewhere(&mut self) {
         for id in [1, 2, 3] {
@@ -501,6 +521,34 @@ async fn old_damage_is_named_and_never_restored_and_later_moments_come_back() {
         range.is_ok_and(|range| range.is_some_and(|range| range.latest_ms > last_ms))
     })
     .await;
+    faults.region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_damage_of_a_segment_leaves_the_earlier_window_restorable() {
+    let mut faults = Faults::start(EngineKind::Lsm, Duration::from_millis(500)).await;
+    faults.is_archived().await;
+    // A restore reads all segments up to the next base backup.
+    faults.take_bases().await;
+    faults.write("damaged").await;
+    faults.moment().await;
+    faults.is_archived().await;
+    let (damaged, damaged_ms) = (faults.newest_segments().await, faults.moments[1].0);
+    faults.write("after").await;
+    // A new leader that found the damage after the newest base backup would restart the history.
+    faults.take_bases().await;
+    faults.is_let_go().await;
+    let before_ms = earliest_ms(faults.node()).await;
+    for name in &damaged {
+        faults.store.damage(name).await;
+    }
+    // The restore reports the damage, which the archivers then repair.
+    faults.is_not_restored("not-restored", damaged_ms, &damaged[0]).await;
+    let is_repaired = async || !faults.node().table("t").unwrap().awaits_archive_repair();
+    eventually("the partitions have new base backups", is_repaired).await;
+    assert_eq!(earliest_ms(faults.node()).await, before_ms);
+    faults.moments.truncate(1);
+    faults.compare(0).await;
     faults.region.stop().await;
 }
 
