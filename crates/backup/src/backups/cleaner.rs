@@ -158,7 +158,7 @@ async fn remove(node: &Archive, backup: &BackupRecord) -> Result<(), String> {
     if backup.kind == BackupKind::User
         && let Some(objects) = node.objects_of(Subject::Backup(backup.id))
     {
-        objects.delete_all().await.map_err(|error| error.to_string())?;
+        objects.delete_backup().await.map_err(|error| error.to_string())?;
     }
     if backup.kind == BackupKind::System || backup.is_manifest() {
         collect_table(node, backup.table, Scope::AllPartitions).await?;
