@@ -2,8 +2,9 @@
 //!
 //! Tested below.
 
-use super::selection::{Table, region_of};
+use super::selection::Table;
 use meridian_admin::types::{Archived, DescribedGlobalTable, ReadShare};
+use meridian_control::region::ArchiveOwner;
 use std::collections::BTreeMap;
 
 /// Which region of the new cluster takes the place of each lost one.
@@ -53,7 +54,7 @@ pub(super) fn place(
     let witness = table.global.and_then(|it| it.witness.as_deref());
     let mut lost = table.regions.clone();
     // The copy has the regional settings and the named key of its own region.
-    lost.sort_by_key(|region| *region != region_of(&copy.region));
+    lost.sort_by_key(|region| *region != ArchiveOwner::region_name(&copy.region));
     let mut regions = Vec::from_iter(restored_in);
     // Without a description, a table is not known to have had replicas, however many regions have copied it.
     let wanted = if table.global.is_some() { usize::MAX } else { 1 };

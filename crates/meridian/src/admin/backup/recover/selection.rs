@@ -21,10 +21,6 @@ const SAME_COMPLETENESS_MS: u64 = 5_000;
 /// One copy is clearly later than another if their points in time differ by more than this.
 pub(super) const CLEARLY_LATER_MS: u64 = 60_000;
 
-pub(in crate::admin::backup) fn region_of(stored: &str) -> &str {
-    ArchiveOwner::region_name(stored)
-}
-
 /// The copy of a table with the newest data. Of a copy from below feature level 4, only its own point in time is known.
 pub(in crate::admin::backup) fn newest<'a>(copies: &[&'a Archived]) -> Option<&'a Archived> {
     // A copy has everything that the earlier ones of its region have, whatever it can prove.
@@ -73,7 +69,7 @@ impl<'a> Lost<'a> {
         for description in &self.regions {
             for listed in &description.tables {
                 let table = tables.entry((listed.id, &listed.name)).or_default();
-                let region = region_of(&description.region);
+                let region = ArchiveOwner::region_name(&description.region);
                 table.listings.push((region, listed));
                 // Without a global record, any earlier listing is that of a replica which has been removed since.
                 table.regions = vec![region];
@@ -115,7 +111,7 @@ impl<'a> Table<'a> {
 
     /// Whether a copy is of this described table.
     fn owns(&self, copy: &Archived, lost: &Lost) -> bool {
-        let is_in_region = self.regions.contains(&region_of(&copy.region));
+        let is_in_region = self.regions.contains(&ArchiveOwner::region_name(&copy.region));
         if copy.table_id.is_some() {
             // A swap changes the name. A rebuilt region can use the ids of its predecessor again.
             let may_be_renamed = is_in_region && lost.region(&copy.region).is_some();
@@ -196,8 +192,11 @@ pub(super) fn select<'a>(
 fn tables_of<'a>(name: &'a str, copies: &[&'a Archived]) -> Vec<Table<'a>> {
     let mut by_time = copies.to_vec();
     by_time.sort_by_key(|copy| copy.latest_ms);
-    let newest: BTreeMap<&str, Option<u64>> =
-        by_time.iter().copied().map(|copy| (region_of(&copy.region), copy.table_id)).collect();
+    let newest: BTreeMap<&str, Option<u64>> = by_time
+        .iter()
+        .copied()
+        .map(|copy| (ArchiveOwner::region_name(&copy.region), copy.table_id))
+        .collect();
     let mut tables: Vec<Table> = Vec::new();
     for (region, id) in newest {
         match tables.iter_mut().find(|it| id.is_some() && it.id == id) {
@@ -207,7 +206,8 @@ fn tables_of<'a>(name: &'a str, copies: &[&'a Archived]) -> Vec<Table<'a>> {
     }
     for table in &mut tables {
         let own = copies.iter().copied().filter(|copy| {
-            copy.table_id == table.id && table.regions.contains(&region_of(&copy.region))
+            copy.table_id == table.id
+                && table.regions.contains(&ArchiveOwner::region_name(&copy.region))
         });
         table.copies = own.collect();
     }

@@ -9,7 +9,7 @@
 
 use super::placement::{Placement, RegionMap, lacks, place};
 use super::report::{Report, time};
-use super::selection::{Table, region_of};
+use super::selection::Table;
 use super::target::{Catalog, POLL_INTERVAL, RETRY_TIMEOUT, Target, insist, send};
 use crate::admin::backup::{restore, restore_jobs};
 use anyhow::ensure;
@@ -20,6 +20,7 @@ use meridian_admin::types::{
     RegionsQuery, ReplicaState, RestoreJobRequest, RestorePurpose, SetRpoRequest,
     ShareReadsRequest,
 };
+use meridian_control::region::ArchiveOwner;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -118,7 +119,8 @@ impl Recovery<'_> {
         for (lost, listed) in &table.listings {
             let Some(region) = map.get(lost) else { continue };
             // The restored table has the other settings of the copy's region.
-            let is_restored = *lost == region_of(&copy.region) && region == placement.home;
+            let is_restored =
+                *lost == ArchiveOwner::region_name(&copy.region) && region == placement.home;
             let mut settings = listed.regional_settings.clone();
             settings.retain(|it| !is_restored || it == DescribedTable::AUTO_SCALING);
             if !settings.is_empty() {
