@@ -9,13 +9,14 @@
 //! Tested by `cluster_tests/backup/manifests.rs`.
 
 use crate::backups::collection::discard;
+use crate::inventory::subject;
 use crate::objects::{ObjectError, Objects};
 use crate::restore::error::{RestoreError, unavailable};
 use crate::restore::restores::Restores;
 use crate::restore::sources::no_archive;
 use meridian_admin::types::DeleteArchivedRequest;
 use meridian_archive::{ObjectName, Subject};
-use meridian_base::{BackupId, TableId, boxed};
+use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::ArchiveOwner;
 use meridian_control::time::iso_label;
@@ -36,18 +37,23 @@ impl Restores {
         allowed.map_err(|error| RestoreError::Refused(error.to_string()))?;
         self.require_store(vault.as_deref())?;
         let owner = ArchiveOwner { cluster, region, vault };
-        let (kind, subject) = match backup || owner.vault.is_some() {
-            true => ("backup", Subject::Backup(BackupId(number))),
-            false => ("table", Subject::Table(TableId(number))),
+        let is_backup = backup || owner.vault.is_some();
+        let subject = subject(is_backup, number);
+        let not_found = || {
+            RestoreError::SourceNotFound(format!(
+                "region {} of cluster {} has no {} {number}; `meridian admin archive list` shows the numbers",
+                owner.region,
+                owner.cluster,
+                if is_backup { "backup" } else { "table" }
+            ))
         };
-        let is_known = self.archive.archive_owners(owner.vault.as_deref()).await?.contains(&owner);
-        let subjects =
-            if is_known { self.archive.archived_subjects(&owner).await? } else { Vec::new() };
-        if is_known {
-            self.require_abandoned(&owner).await?;
+        if !self.archive.archive_owners(owner.vault.as_deref()).await?.contains(&owner) {
+            return Err(not_found());
         }
+        let subjects = self.archive.archived_subjects(&owner).await?;
+        self.require_abandoned(&owner).await?;
         let objects = |subject| self.found_in(owner.clone(), subject).map(|it| it.objects);
-        if kind == "backup" && subjects.contains(&subject) {
+        if is_backup && subjects.contains(&subject) {
             objects(subject)?.delete_backup().await?;
         }
         let is_table = |it: &&Subject| matches!(it, Subject::Table(_)) && **it != Subject::REGION;
@@ -59,14 +65,11 @@ impl Restores {
                 return Err(unavailable("the region is making a backup, so it is still running"));
             }
         }
-        if is_known && self.archive.archived_subjects(&owner).await? == [Subject::REGION] {
+        if self.archive.archived_subjects(&owner).await? == [Subject::REGION] {
             objects(Subject::REGION)?.delete_all().await?;
         }
         if !subjects.contains(&subject) || subject == Subject::REGION {
-            return Err(RestoreError::SourceNotFound(format!(
-                "region {} of cluster {} has no {kind} {number}; `meridian admin archive list` shows the numbers",
-                owner.region, owner.cluster
-            )));
+            return Err(not_found());
         }
         Ok(())
     }
