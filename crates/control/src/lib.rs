@@ -37,6 +37,7 @@ pub mod strong;
 pub mod table;
 pub mod table_map;
 pub mod table_route;
+pub mod table_selector;
 pub mod time;
 
 pub use node::{NodeAddresses, NodeState};

@@ -15,23 +15,17 @@ use meridian_control::backup_plan::{Plan, PlanSettings, Planning, Retention, Sch
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, PlanCommand};
 use meridian_control::region::{BackupKind, BackupRecord, Command, RunCommand};
+use meridian_control::table_selector::{ENTRIES_MAX, TableSelector, consists_of};
 use meridian_control::time::iso_label;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_runtime as rt;
 
 const NAME_BYTES_MAX: usize = 64;
-/// The most entries in each list of a plan.
-const ENTRIES_MAX: usize = 1000;
 const OVERDUE_AFTER_MINUTES: u32 = 60;
 const MINUTE_MS: u64 = 60_000;
 
 fn require(is_valid: bool, field: &str, text: &str) -> Result<(), AdminError> {
     if is_valid { Ok(()) } else { Err(AdminError::Invalid(format!("`{field}`: {text}"))) }
-}
-
-fn consists_of(text: &str, length_max: usize, symbols: &str) -> bool {
-    (1..=length_max).contains(&text.len())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
 }
 
 fn settings_of(plan: &BackupPlan) -> Result<PlanSettings, AdminError> {
@@ -51,27 +45,8 @@ fn settings_of(plan: &BackupPlan) -> Result<PlanSettings, AdminError> {
         "name",
         "must have 1 to 64 letters, digits, `_` and `-`",
     )?;
-    require(
-        !tables.is_empty() || !tags.is_empty(),
-        "tables",
-        "or `tags` must select tables; [\"*\"] selects all",
-    )?;
-    for (field, patterns) in [("tables", tables), ("exclude", exclude)] {
-        if let Some(wrong) = patterns.iter().find(|pattern| !consists_of(pattern, 255, "_-.*")) {
-            require(
-                false,
-                field,
-                &format!("`{wrong}` matches no table; use the characters of names, and `*`"),
-            )?;
-        }
-    }
-    for (field, length) in [
-        ("tables", tables.len()),
-        ("exclude", exclude.len()),
-        ("tags", tags.len()),
-        ("schedules", schedules.len()),
-        ("adopt", plan.adopt.len()),
-    ] {
+    TableSelector { tables, tags, exclude }.check().map_err(AdminError::Invalid)?;
+    for (field, length) in [("schedules", schedules.len()), ("adopt", plan.adopt.len())] {
         require(length <= ENTRIES_MAX, field, &format!("has more than {ENTRIES_MAX} entries"))?;
     }
     let is_name = |name: &String| consists_of(name, NAME_BYTES_MAX, "_-");

@@ -4,9 +4,10 @@
 //!
 //! Tested by `backup_plan/tests/coverage.rs`.
 
-use super::{Plan, Planning, matches};
+use super::{Plan, Planning};
 use crate::region::TableRecord;
 use crate::table::TableStatus;
+use crate::table_selector::matches;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,19 +44,13 @@ impl Planning<'_> {
         let tables = Vec::from_iter(self.region.tables().values().map(|it| &**it).filter(exists));
         let mut names = BTreeSet::from_iter(tables.iter().map(|table| &table.name));
 
-        let mut gaps = Vec::new();
-        for entry in &settings.tables {
-            if !names.iter().any(|name| matches(entry, name) && !settings.excludes(name)) {
-                gaps.push((Gap::UnmatchedTable, entry.clone()));
-            }
-        }
-        let is_tagged = |table: &&TableRecord| {
-            settings.selects_tags(&table.own.tags) && !settings.excludes(&table.name)
-        };
-        if !settings.tags.is_empty() && !tables.iter().any(is_tagged) {
-            let tags = settings.tags.iter().map(|(key, pattern)| format!("{key}={pattern}"));
-            gaps.push((Gap::UnmatchedTags, Vec::from_iter(tags).join(", ")));
-        }
+        let selector = settings.selector();
+        let candidates =
+            tables.iter().map(|it| (it.name.as_str(), selector.selects_tags(&it.own.tags)));
+        let candidates = Vec::from_iter(candidates);
+        let patterns = selector.unmatched_patterns(&candidates);
+        let mut gaps = Vec::from_iter(patterns.into_iter().map(|it| (Gap::UnmatchedTable, it)));
+        gaps.extend(selector.unmatched_tags(&candidates).map(|it| (Gap::UnmatchedTags, it)));
         names.extend(self.backed_up_names(plan));
         for entry in &settings.exclude {
             if !names.iter().any(|name| matches(entry, name)) {
@@ -102,7 +97,7 @@ impl Planning<'_> {
             (is_untagged || has_backups).then(|| (gap, table.name.clone()))
         };
         let is_left_out = |table: &&TableRecord| {
-            !Self::is_selected(plan, table) && !plan.settings.excludes(&table.name)
+            !Self::is_selected(plan, table) && !plan.settings.selector().excludes(&table.name)
         };
         self.tables().filter(is_left_out).filter_map(gap).collect()
     }

@@ -18,6 +18,7 @@ pub use retention::Retention;
 pub use schedule::{InvalidSchedule, Schedule};
 
 use crate::stored;
+use crate::table_selector::TableSelector;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,15 +111,6 @@ impl Plan {
     }
 }
 
-fn matches(pattern: &str, text: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let between = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix));
-    let found =
-        |text| middle.split('*').try_fold(text, |text: &str, part| Some(text.split_once(part)?.1));
-    between.and_then(found).is_some()
-}
-
 impl PlanSettings {
     /// Whether backups may expire that the previous settings kept, or that no plan covered.
     pub fn keeps_less_than(&self, old: Option<&PlanSettings>) -> bool {
@@ -126,20 +118,8 @@ impl PlanSettings {
             || self.adopted.iter().any(|name| old.is_none_or(|old| !old.adopted.contains(name)))
     }
 
-    fn selects_tags(&self, tags: &BTreeMap<String, String>) -> bool {
-        let has = |(key, pattern): (&String, &String)| {
-            tags.get(key).is_some_and(|it| matches(pattern, it))
-        };
-        !self.tags.is_empty() && self.tags.iter().all(has)
-    }
-
-    fn excludes(&self, name: &str) -> bool {
-        self.exclude.iter().any(|pattern| matches(pattern, name))
-    }
-
-    fn selects(&self, name: &str, is_tagged: bool) -> bool {
-        (is_tagged || self.tables.iter().any(|pattern| matches(pattern, name)))
-            && !self.excludes(name)
+    fn selector(&self) -> TableSelector<'_> {
+        TableSelector { tables: &self.tables, tags: &self.tags, exclude: &self.exclude }
     }
 
     /// The latest time of any of its schedules that is not after `at_ms`.

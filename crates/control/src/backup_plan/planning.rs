@@ -131,9 +131,9 @@ impl<'a> Planning<'a> {
 
     pub(super) fn is_selected(plan: &Plan, table: &TableRecord) -> bool {
         let elsewhere = plan.global_tables.get(&table.id).filter(|_| table.global.is_some());
-        let is_tagged = plan.settings.selects_tags(&table.own.tags)
+        let is_tagged = plan.settings.selector().selects_tags(&table.own.tags)
             || elsewhere.is_some_and(|runs| !runs.tagged_in.is_empty());
-        plan.settings.selects(&table.name, is_tagged)
+        plan.settings.selector().selects(&table.name, is_tagged)
     }
 
     fn has_currency(&self) -> bool {
@@ -296,7 +296,7 @@ impl<'a> Planning<'a> {
             let tables = self.tables().filter(|it| self.global.tables().contains_key(&it.name));
             let tables = tables.filter(|table| table.global.is_some()).filter_map(|table| {
                 let runs = plan.global_tables.get(&table.id);
-                let is_tagged = plan.settings.selects_tags(&table.own.tags);
+                let is_tagged = plan.settings.selector().selects_tags(&table.own.tags);
                 let was_tagged =
                     runs.is_some_and(|runs| runs.tagged_in.contains(self.region.name()));
                 let newest = self.made_by(plan, table.id).into_keys().next_back();
@@ -350,7 +350,7 @@ impl<'a> Planning<'a> {
             let table = self.region.table_by_id(id);
             // The tags of a deleted table are unknown.
             let was_selected = |backup: &&BackupRecord| {
-                plan.settings.selects(&backup.table_name, !plan.settings.tags.is_empty())
+                plan.settings.selector().selects(&backup.table_name, !plan.settings.tags.is_empty())
             };
             if !table
                 .map_or_else(|| made.values().all(was_selected), |it| Self::is_selected(plan, it))

@@ -562,19 +562,3 @@ fn backups_begin_a_few_at_a_time_and_a_new_table_waits_for_the_next_run() {
     world.days(1, &[0, 0]);
     assert_eq!((world.dates(0, "prod-late").len(), world.dates(0, "prod-tmp-1").len()), (1, 0));
 }
-
-#[test]
-fn patterns_match_whole_names() {
-    for (pattern, name, expected) in [
-        ("a", "a", true),
-        ("a", "ab", false),
-        ("*", "", true),
-        ("a*", "ba", false),
-        ("ab*ba", "aba", false),
-        ("a*b*c", "acb", false),
-        ("a*b*c*", "a-b-c-", true),
-        ("*b*b*", "ab", false),
-    ] {
-        assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
-    }
-}
