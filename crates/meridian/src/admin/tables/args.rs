@@ -1,9 +1,9 @@
 //! The arguments of `meridian admin table`.
 
-use crate::admin::backup::args::moment;
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_drill::cli::durations::span;
+use meridian_drill::cli::times::moment;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
