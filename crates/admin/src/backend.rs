@@ -147,6 +147,12 @@ pub enum AdminCall {
     RemovePlan {
         name: String,
     },
+    Objectives,
+    SetObjective(Box<crate::types::Objective>),
+    RemoveObjective {
+        name: String,
+    },
+    RecoveryHistory,
     DeleteArchived(Box<DeleteArchivedRequest>),
     /// Wraps the data keys of an archive that older master keys wrapped with the newest.
     Rewrap {
@@ -390,6 +396,8 @@ impl AdminCall {
             | AdminCall::RecoveredTables
             | AdminCall::Backups
             | AdminCall::BackupPlans
+            | AdminCall::Objectives
+            | AdminCall::RecoveryHistory
             | AdminCall::Triggers
             | AdminCall::PreviewPlan(_)
             | AdminCall::RewindProgress { .. }
@@ -410,6 +418,8 @@ impl AdminCall {
             | AdminCall::ApplyPlan(_)
             | AdminCall::ChangeTrigger(_)
             | AdminCall::RemovePlan { .. }
+            | AdminCall::SetObjective(_)
+            | AdminCall::RemoveObjective { .. }
             | AdminCall::Restore { .. }
             | AdminCall::Compare { .. }
             | AdminCall::TableSwap { .. }

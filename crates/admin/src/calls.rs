@@ -269,6 +269,8 @@ routes! {
     disable_key(id): POST "/admin/key/{id}/off" => KeyChanged;
     /// Deletes an access key.
     remove_key(id): POST "/admin/key/{id}/remove" => KeyChanged;
+    /// The restore tests of the node's region, and the last outage of each region.
+    recovery_history(): GET "/admin/recovery/history" => RecoveryHistory;
     /// The recovery objectives, and the limits that they set for the tables of the node's region.
     objectives(): GET "/admin/objectives" => Objectives;
     /// Creates or replaces a recovery objective. Requires feature level 4.

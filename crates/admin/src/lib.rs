@@ -18,6 +18,7 @@ pub mod health;
 pub mod members;
 pub mod metrics;
 pub mod notice;
+pub mod objectives;
 mod open_enum;
 #[cfg(test)]
 mod openapi;

@@ -36,6 +36,15 @@ pub async fn refreshed_by(known: Cluster, client: impl Fn(&str) -> AdminClient) 
     }
 }
 
+/// A client that signs with the access key of the process, or else sends the cluster's secret.
+pub fn signed_client(cluster: &Cluster, url: &str, timeout: Duration) -> AdminClient {
+    let client = AdminClient::new(url, cluster.secret.clone(), timeout);
+    match meridian_client::operator_key::get() {
+        Some(key) => client.signing(key.clone()),
+        None => client,
+    }
+}
+
 fn merged(known: Cluster, response: &Regions) -> Cluster {
     let mut cluster = known.clone();
     for listed in &response.regions {

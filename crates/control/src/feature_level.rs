@@ -132,6 +132,8 @@ pub enum Feature {
     IdentityReset,
     /// The vault in a request to rewrap keys. An older node would rewrap the archive instead.
     VaultRewrap,
+    /// Recovery objectives, and the command that changes them.
+    Objectives,
     /// The names of the removed plans whose backups a plan expires.
     PlanAdoption,
     /// The commands that abort backups, copies, exports, imports and bulk puts or record their progress, and the notes
@@ -207,6 +209,7 @@ impl Feature {
             Feature::KeyReports => FeatureLevel(4),
             Feature::IdentityReset => FeatureLevel(4),
             Feature::VaultRewrap => FeatureLevel(4),
+            Feature::Objectives => FeatureLevel(4),
             Feature::PlanAdoption => FeatureLevel(4),
             Feature::Cancellation => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
@@ -269,6 +272,7 @@ impl Feature {
             Feature::KeyReports => "confirming the key of a table",
             Feature::IdentityReset => "resetting the access keys",
             Feature::VaultRewrap => "rewrapping the keys of a vault",
+            Feature::Objectives => "a recovery objective",
             Feature::PlanAdoption => "`adopt` in a backup plan",
             Feature::Cancellation => "cancelling a backup, its copy, an export or an import",
             Feature::JobFences => "fencing the writes of a job",

@@ -13,7 +13,7 @@
 use async_trait::async_trait;
 use meridian_admin::types::{
     ClusterDescription, DescribedGlobalTable, DescribedTable, KinesisPrecision, KinesisStream,
-    ReadShare, RegionDescription,
+    Objective, ReadShare, RegionDescription,
 };
 use meridian_backup::archive::Archive;
 use meridian_backup::plans::changes::plans_of;
@@ -174,6 +174,7 @@ fn describe(node: &Archive, global: &GlobalState, region: &RegionState) -> Regio
             global_tables: global_tables.collect(),
             triggers: triggers::list(global).triggers,
             plans: plans_of(global),
+            objectives: Objective::all_of(global),
         },
     }
 }

@@ -24,7 +24,7 @@ from support.servers import Server
 SECONDS = 120
 REGIONS = {1: signed.REGION, 2: "s"}
 NODE_FILES = {f"{name}.json" for name in ("status", "regions", "tasks", "config", "tables", "lag", "faults")}
-NODE_FILES |= {"metrics.txt"}
+NODE_FILES |= {"objectives.json", "metrics.txt"}
 ROUTER_FILES = {"status.json", "config.json", "metrics.txt"}
 
 

@@ -1,6 +1,7 @@
 //! Recovery objectives, by which drills, the monitor and readiness judge tables.
 
 use crate::body::{requests, responses};
+use meridian_control::global::GlobalState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -38,6 +39,20 @@ pub struct Objectives {
     pub objectives: Vec<Objective>,
     /// The selected tables of the node's region, by name.
     pub tables: BTreeMap<String, TableObjective>,
+    /// The selectors that select no table of the node's region.
+    #[serde(default)]
+    pub unmatched: Vec<UnmatchedSelector>,
+    /// The revision of the node's global state. Of two responses, the higher one is current.
+    #[serde(default)]
+    pub revision: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct UnmatchedSelector {
+    pub objective: String,
+    /// An entry of `tables`, or the tags.
+    pub selector: String,
 }
 
 /// The strictest limits of the objectives that select a table.
@@ -46,6 +61,21 @@ pub struct Objectives {
 pub struct TableObjective {
     pub rto_ms_max: Option<u64>,
     pub rpo_ms_max: Option<u64>,
+}
+
+impl Objective {
+    /// The stored objectives, in the form in which they can be set again.
+    pub fn all_of(global: &GlobalState) -> Vec<Objective> {
+        let shown = global.objectives().iter().map(|(name, it)| Objective {
+            name: name.clone(),
+            tables: it.tables.clone(),
+            tags: it.tags.clone(),
+            exclude: it.exclude.clone(),
+            rto_ms_max: it.rto_ms_max,
+            rpo_ms_max: it.rpo_ms_max,
+        });
+        shown.collect()
+    }
 }
 
 impl TableObjective {

@@ -4,7 +4,7 @@
 //!
 //! Tested below against `samples/vault-description-1.bin`.
 
-use super::{BackupPlan, ReadShare, TriggerDescription};
+use super::{BackupPlan, Objective, ReadShare, TriggerDescription};
 use crate::body::{Body, requests, responses};
 use crate::open_enum::open_enum;
 use serde::{Deserialize, Serialize};
@@ -93,6 +93,8 @@ pub struct ClusterDescription {
     pub global_tables: Vec<DescribedGlobalTable>,
     pub triggers: Vec<TriggerDescription>,
     pub plans: Vec<BackupPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objectives: Vec<Objective>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -67,6 +67,9 @@ impl GlobalState {
             Command::Settings(command) => self.change_settings_copies(command),
             Command::Deliveries(report) => self.record_deliveries(report),
             Command::BackupPlan(command) => self.change_plan(command),
+            Command::Objective { name, objective } => {
+                self.change_objective(name, objective.as_deref())
+            }
             Command::Trigger { name, change } => self.change_trigger(name, change),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {

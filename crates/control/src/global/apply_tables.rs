@@ -77,6 +77,7 @@ impl GlobalState {
             | Command::Settings(_)
             | Command::Deliveries(_)
             | Command::BackupPlan(_)
+            | Command::Objective { .. }
             | Command::Trigger { .. }
             | Command::Refound { .. }
             | Command::AddRegion { .. }

@@ -247,6 +247,11 @@ pub enum Command {
     },
     /// Requires `Feature::BackupPlans`.
     BackupPlan(super::PlanCommand),
+    /// Sets or removes a recovery objective. Requires `Feature::Objectives`.
+    Objective {
+        name: String,
+        objective: Option<Box<super::RecoveryObjective>>,
+    },
     /// Requires `Feature::Delivery`.
     Trigger {
         name: String,

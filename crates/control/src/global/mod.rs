@@ -22,6 +22,7 @@ mod deliveries;
 mod fencing;
 mod handover;
 mod lifecycle;
+mod objectives;
 #[cfg(test)]
 mod operation_tests;
 pub mod operations;
@@ -47,6 +48,7 @@ pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
 use meridian_derive::ThreadSafe;
+pub use objectives::{OBJECTIVES_MAX, RecoveryObjective};
 use operations::Operation;
 use refound::Predecessors;
 pub use settings_copies::SettingsCommand;
@@ -226,6 +228,8 @@ pub struct GlobalState {
     pub(crate) operations: Vec<Operation>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backup_plans: BTreeMap<String, Plan>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) objectives: Shared<BTreeMap<String, RecoveryObjective>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) triggers: BTreeMap<String, crate::shared::Shared<Trigger>>,
     #[serde(default, skip_serializing_if = "stored::is_default")]

@@ -85,6 +85,10 @@ impl SettingsCopies {
         self.tables.get(&table)?.get(region)
     }
 
+    pub(super) fn tags(&self, table: TableId, region: &str) -> Option<&BTreeMap<String, String>> {
+        self.get(table, region).filter(|it| it.removed_ms.is_none()).map(|it| &it.settings.tags)
+    }
+
     fn bytes(&self) -> usize {
         self.tables.values().flat_map(BTreeMap::values).map(|copy| copy.bytes).sum()
     }

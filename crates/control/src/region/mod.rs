@@ -58,6 +58,7 @@ pub use backup::restores::{
 };
 pub use backup::rewinds::{RewindCommand, RewindCounts, RewindPlan, RewindProgress, RewindRecord};
 pub use backup::runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
+pub use backup::test_history::{RecordedTest, TestHistory};
 pub use catalog::Catalog;
 pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 pub use fencing::Sharing;
@@ -437,6 +438,8 @@ pub struct RegionState {
     pub(crate) backups: SharedMap<BackupId, BackupRecord>,
     #[serde(with = "stored::id_map", default, skip_serializing_if = "SharedMap::is_empty")]
     pub(crate) runs: SharedMap<TableId, TableRuns>,
+    #[serde(default, skip_serializing_if = "TestHistory::is_empty")]
+    pub(crate) test_history: Shared<TestHistory>,
     /// The id of the last backup.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) last_backup: u64,

@@ -9,6 +9,7 @@ use super::identities::args::{
 use super::membership::init::ClusterCommand;
 use super::membership::nodes::NodeCommand;
 use super::membership::regions::RegionCommand;
+use super::objectives::ObjectiveCommand;
 use super::operations::OperationsCommand;
 use super::partitions::PartitionCommand;
 use super::tables::args::TableCommand;
@@ -118,6 +119,9 @@ pub enum AdminCommand {
     /// Deliver the streams of tables to HTTP endpoints or Lambda functions.
     #[command(subcommand)]
     Trigger(TriggerCommand),
+    /// Set, list and remove the RTO and RPO objectives of tables.
+    #[command(subcommand)]
+    Objective(ObjectiveCommand),
     /// Inject, list and stop faults.
     #[command(subcommand)]
     Fault(FaultCommand),
@@ -170,7 +174,7 @@ impl AdminCommand {
             Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
                 true
             }
-            Compare(_) | Operations { .. } | Trigger(_) => true,
+            Compare(_) | Operations { .. } | Trigger(_) | Objective(_) => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,

@@ -17,6 +17,7 @@ mod debug_bundle;
 mod faults;
 mod identities;
 mod membership;
+mod objectives;
 mod operations;
 mod partitions;
 mod receipts;
@@ -104,6 +105,7 @@ async fn execute(cluster: Cluster, args: &AdminArgs, shell: &Shell) -> anyhow::R
         AdminCommand::Backup(command) => return backup::run(&cluster, command, shell).await,
         AdminCommand::Table(command) => return tables::run(&cluster, command, shell).await,
         AdminCommand::Trigger(command) => triggers::run(&cluster, command).await?,
+        AdminCommand::Objective(command) => return objectives::run(&cluster, command, shell).await,
         AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
         AdminCommand::Compare(command) => return compare::run(&cluster, command, shell).await,
         AdminCommand::User(command) => identities::holder(&cluster, "user", command).await?,

@@ -3,8 +3,10 @@
 pub mod entries;
 pub mod health;
 pub mod inspect;
+mod objectives;
 pub mod operations;
 pub mod partitions;
+mod recovery_history;
 pub mod regions;
 mod rewinds;
 pub mod rpo_limit;
@@ -146,6 +148,13 @@ impl AdminBackend for Node {
             AdminCall::PreviewPlan(plan) => plans::preview(&self.plans, &plan).await?.to_json(),
             AdminCall::ApplyPlan(request) => plans::apply(&self.plans, *request).await?.to_json(),
             AdminCall::RemovePlan { name } => plans::remove(&self.plans, name).await?.to_json(),
+            AdminCall::Objectives => objectives::list(self).await?.to_json(),
+            AdminCall::SetObjective(request) => objectives::set(self, *request).await?.to_json(),
+            AdminCall::RemoveObjective { name } => objectives::remove(self, name).await?.to_json(),
+            AdminCall::RecoveryHistory => {
+                recovery_history::list(&self.control.global_state(), &self.control.region_state())
+                    .to_json()
+            }
             AdminCall::DeleteArchived(request) => {
                 self.restores.delete_archived(*request).await.map(|()| Empty {})?.to_json()
             }

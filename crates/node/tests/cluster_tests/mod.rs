@@ -136,6 +136,9 @@ async fn a_cut_off_region_comes_back_with_its_writes_and_its_conflicts() {
     let regions = cluster.node(3).call(AdminCall::Regions { survivors: false }).await.unwrap();
     assert_eq!(list(&regions, "regions")[0]["state"], "Active", "{regions}");
     assert_eq!(list(&regions, "regions")[0]["epoch"], 4, "{regions}");
+    let history = cluster.node(3).call(AdminCall::RecoveryHistory).await.unwrap();
+    let [outage] = list(&history, "outages") else { panic!("{history}") };
+    assert!(outage["lost_ms"].is_u64() && outage["returned_ms"].is_u64(), "{history}");
     cluster.stop().await;
 }
 
@@ -177,6 +180,8 @@ async fn an_evacuated_region_hands_every_write_over() {
     let back = cluster.node(1).call(back).await.unwrap();
     assert_eq!(back["state"], "Active", "{back}");
     assert_eq!(list(&back, "stranded").len(), 0, "{back}");
+    let history = cluster.node(1).call(AdminCall::RecoveryHistory).await.unwrap();
+    assert!(list(&history, "outages").is_empty(), "an evacuation is no outage: {history}");
     eventually("it takes writes again", async || {
         let hosted = cluster.node(1).hosting.partitions();
         hosted.iter().all(|hosted| hosted.replica.marks().freeze.is_none())

@@ -102,6 +102,8 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
             AdminCall::VaultDescriptions(DescriptionsQuery { vault, cluster })
         }
         ["admin", "recovery", "tables"] => AdminCall::RecoveredTables,
+        ["admin", "recovery", "history"] => AdminCall::RecoveryHistory,
+        ["admin", "objectives"] => AdminCall::Objectives,
         ["admin", "triggers"] => AdminCall::Triggers,
         ["admin", "backups"] => AdminCall::Backups,
         ["admin", "backup-plans"] => AdminCall::BackupPlans,
@@ -177,6 +179,11 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
         }
         ["admin", "recovery", "kinesis"] => {
             AdminCall::RecoverKinesis(Box::new(Body::from_json(body)?))
+        }
+        ["admin", "objectives", "set"] => AdminCall::SetObjective(Box::new(Body::from_json(body)?)),
+        ["admin", "objectives", "remove"] => {
+            let meridian_admin::types::RemoveObjectiveRequest { name } = Body::from_json(body)?;
+            AdminCall::RemoveObjective { name }
         }
         ["admin", "backups", "copy"] => AdminCall::CopyBackup(Body::from_json(body)?),
         ["admin", "backup-plans", "preview"] => {

@@ -15,3 +15,4 @@ mod restore_tests;
 pub(super) mod restores;
 pub(super) mod rewinds;
 pub(super) mod runs;
+pub(super) mod test_history;

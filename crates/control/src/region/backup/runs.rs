@@ -7,6 +7,7 @@
 //! Tested by `backup_plan/tests`.
 
 use super::backups::NewBackup;
+use super::test_history::RecordedTest;
 use crate::region::{
     BackupKind, BackupRecord, CommandResult, Done, LATE_UPLOADS_MS, Refusal, RegionState,
     TableRecord,
@@ -42,9 +43,17 @@ pub struct TestResult {
     pub restore_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Whether a pass is remembered after the table is deleted. Requires `Feature::BackupCurrency`.
+    /// Whether the result enters the region's history, and a pass is remembered after the table is deleted. Requires
+    /// `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outlasts_table: bool,
+}
+
+impl TestResult {
+    fn recorded(&self, table: &str) -> RecordedTest {
+        let TestResult { ended_ms, restore_ms, .. } = *self;
+        RecordedTest { table: table.to_owned(), ended_ms, restore_ms, error: self.error.clone() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -158,6 +167,24 @@ impl RegionState {
         self.runs.get(&table)
     }
 
+    /// The history of restore tests, and each table's last results that it lacks; the oldest first.
+    pub fn restore_tests(&self) -> Vec<RecordedTest> {
+        let mut tests = self.test_history.tests.clone();
+        for table in self.tables.values() {
+            let Some(runs) = self.runs_of(table.id) else { continue };
+            let last = runs.passed.values().chain(runs.failed.values());
+            tests.extend(last.map(|result| result.recorded(&table.name)));
+        }
+        // The history comes first, and has the name from before a swap. Tests run one at a time.
+        tests.sort_by_key(|test| (test.ended_ms, test.restore_ms));
+        tests.dedup_by_key(|test| (test.ended_ms, test.restore_ms));
+        tests
+    }
+
+    pub fn tests_dropped_until_ms(&self) -> Option<u64> {
+        self.test_history.dropped_until_ms
+    }
+
     /// Whether a restore, a restore test or a requested copy still reads a backup.
     pub fn is_backup_read(&self, backup: &BackupRecord) -> bool {
         let reads = |table: &TableRecord| {
@@ -232,7 +259,11 @@ impl RegionState {
                 aborted.retain(|name, ms| name != vault || *ms != *quiet_ms);
             }
             RunCommand::Tested { table, run, result } => {
-                self.table_by_id(*table).ok_or(Refusal::TableNotFound)?;
+                let name = &self.table_by_id(*table).ok_or(Refusal::TableNotFound)?.name;
+                let recorded = result.recorded(name);
+                if result.outlasts_table {
+                    self.test_history.add(recorded);
+                }
                 let runs = self.runs_mut(*table);
                 runs.tested_ms.insert(run.plan, run.scheduled_ms);
                 runs.failed.remove(&run.plan);

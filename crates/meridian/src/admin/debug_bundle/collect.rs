@@ -37,6 +37,7 @@ const NODE_ROUTES: &[Route] = &[
     CONFIG,
     METRICS,
     ("tables.json", "/admin/tables"),
+    ("objectives.json", "/admin/objectives"),
     ("lag.json", "/admin/lag"),
     ("faults.json", "/admin/faults"),
 ];

@@ -5,7 +5,8 @@ use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::{
-    ApplyPlanRequest, BackupPlan, MoveRequest, RegionDescription, Retention, VaultDescriptions,
+    ApplyPlanRequest, BackupPlan, MoveRequest, Objective, RegionDescription, Retention,
+    VaultDescriptions,
 };
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
@@ -78,7 +79,13 @@ async fn every_region_describes_the_cluster_once_it_uses_the_vault_and_overwrite
     .await;
     let route = MoveRequest { tables: vec!["t".into()], write_region: Some("region-2".into()) };
     let limit = AdminCall::TableSetRpo { table: "t".into(), limit: Some(RpoLimit::MAX) };
-    for call in [AdminCall::TableMove(route), limit] {
+    let objective = AdminCall::SetObjective(Box::new(Objective {
+        name: "gold".to_owned(),
+        tables: vec!["t".to_owned()],
+        rto_ms_max: Some(5000),
+        ..Objective::default()
+    }));
+    for call in [AdminCall::TableMove(route), limit, objective] {
         answered(async || node.call(call.clone()).await).await;
     }
     all_show(&cluster, "the routes are described", |it| {
@@ -86,6 +93,7 @@ async fn every_region_describes_the_cluster_once_it_uses_the_vault_and_overwrite
         table.replicas == ["region-1", "region-2"]
             && table.write_region.as_deref() == Some("region-2")
             && table.rpo_limit_ms == Some(RpoLimit::MAX.ms())
+            && it.cluster.objectives.len() == 1
     })
     .await;
 

@@ -1,4 +1,5 @@
 //! Recreates what acts outside the cluster, paused, and resumes it: triggers, Kinesis destinations and backup plans.
+//! It also restores the recovery objectives, which have no effect outside.
 //!
 //! # Invariants
 //!
@@ -14,7 +15,7 @@ use super::target::{Catalog, POLL_INTERVAL, Target, insist, send};
 use anyhow::{Context, anyhow, bail, ensure};
 use meridian_admin::calls;
 use meridian_admin::types::{
-    ApplyPlanRequest, BackupPlan, CreateTriggerRequest, KinesisState, KinesisStream,
+    ApplyPlanRequest, BackupPlan, CreateTriggerRequest, KinesisState, KinesisStream, Objective,
     RecoverKinesisRequest, TriggerDescription, TriggerOptions, UpdateTriggerRequest,
 };
 use serde_json::json;
@@ -31,6 +32,7 @@ pub(super) struct Activities<'a> {
     is_dry_run: bool,
     triggers: Vec<TriggerDescription>,
     plans: Vec<BackupPlan>,
+    objectives: Vec<Objective>,
     catalog: Catalog,
 }
 
@@ -47,6 +49,7 @@ impl<'a> Activities<'a> {
             is_dry_run,
             triggers: send(&target.all, &calls::triggers()).await?.triggers,
             plans: send(&target.all, &calls::backup_plans()).await?.plans,
+            objectives: send(&target.all, &calls::objectives()).await?.objectives,
             catalog: target.catalog().await?,
         })
     }
@@ -162,6 +165,17 @@ impl<'a> Activities<'a> {
                 state => bail!(own.error.unwrap_or_else(|| format!("it is {state}"))),
             }
         }
+    }
+
+    pub async fn objective(&self, lost: &Objective, report: &mut Report) {
+        let state = if self.objectives.iter().any(|it| it.name == lost.name) {
+            Ok("set")
+        } else if self.is_dry_run {
+            Ok("planned")
+        } else {
+            send(&self.target.all, &calls::set_objective(lost)).await.map(|_| "set")
+        };
+        record(report, ("objective", &lost.name), (None, None), state);
     }
 
     pub async fn plan(&self, lost: &BackupPlan, report: &mut Report) {

@@ -146,6 +146,9 @@ async fn recover<'a>(
     for plan in cluster.plans.iter().filter(|_| args.table.is_empty()) {
         activities.plan(plan, report).await;
     }
+    for objective in cluster.objectives.iter().filter(|_| args.table.is_empty() && !args.resume) {
+        activities.objective(objective, report).await;
+    }
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 #[derive(Default)]
 pub(super) struct Report {
     pub tables: Vec<Value>,
-    /// Triggers, Kinesis destinations and plans.
+    /// Triggers, Kinesis destinations, plans and objectives.
     pub activities: Vec<Value>,
     pub deleted: Vec<Value>,
     pub ambiguous: Vec<Value>,

@@ -1,0 +1,129 @@
+//! Stores the recovery objectives, and decides which tables they select.
+//!
+//! # Invariants
+//!
+//! - As with backup plans, the tags of any replica select a global table in all regions. The copies of regional
+//!   settings provide them, so a table keeps its objective while the region with the tags is down.
+//!
+//! Tested below.
+
+use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::feature_level::Feature;
+use crate::region::TableRecord;
+use crate::table_selector::{TableSelector, Tags};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub const OBJECTIVES_MAX: usize = 100;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RecoveryObjective {
+    pub tables: Vec<String>,
+    pub tags: Tags,
+    pub exclude: Vec<String>,
+    pub rto_ms_max: Option<u64>,
+    pub rpo_ms_max: Option<u64>,
+}
+
+impl RecoveryObjective {
+    pub fn selector(&self) -> TableSelector<'_> {
+        TableSelector { tables: &self.tables, tags: &self.tags, exclude: &self.exclude }
+    }
+}
+
+impl GlobalState {
+    pub fn objectives(&self) -> &BTreeMap<String, RecoveryObjective> {
+        &self.objectives
+    }
+
+    /// Whether a selector's tags match a table of `region`, or its replica in another region.
+    pub fn is_tagged(
+        &self,
+        selector: TableSelector<'_>,
+        region: &str,
+        table: &TableRecord,
+    ) -> bool {
+        let mut replicas = table.global.iter().flat_map(|global| global.replicas.keys());
+        selector.selects_tags(&table.own.tags)
+            || replicas.any(|other| {
+                let tags = self.settings_copies.tags(table.id, other);
+                other != region && tags.is_some_and(|tags| selector.selects_tags(tags))
+            })
+    }
+
+    pub(super) fn change_objective(
+        &mut self,
+        name: &str,
+        objective: Option<&RecoveryObjective>,
+    ) -> CommandResult {
+        if !self.feature_level.allows(Feature::Objectives) {
+            return Err(Refusal::NotFinalized);
+        }
+        let Some(objective) = objective else {
+            self.objectives.remove(name);
+            return Ok(Done::Changed);
+        };
+        if !self.objectives.contains_key(name) && self.objectives.len() >= OBJECTIVES_MAX {
+            return Err(Refusal::LimitExceeded);
+        }
+        self.objectives.insert(name.to_owned(), objective.clone());
+        Ok(Done::Changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feature_level::FeatureLevel;
+    use crate::global::Command;
+    use crate::global::tests::Cluster;
+    use crate::stored::Stored;
+
+    fn set(name: &str, rto_ms: u64) -> Command {
+        let objective = RecoveryObjective {
+            tables: vec!["prod-*".to_owned()],
+            tags: [("tier".to_owned(), "1".to_owned())].into(),
+            exclude: vec!["prod-tmp".to_owned()],
+            rto_ms_max: Some(rto_ms),
+            rpo_ms_max: None,
+        };
+        Command::Objective { name: name.to_owned(), objective: Some(Box::new(objective)) }
+    }
+
+    fn remove(name: &str) -> Command {
+        Command::Objective { name: name.to_owned(), objective: None }
+    }
+
+    #[test]
+    fn objectives_need_the_level_and_are_bounded() {
+        let mut cluster = Cluster::of(&["a"], 1);
+        cluster.finalize(FeatureLevel(3));
+        assert_eq!(cluster.refused(set("0", 1)), Refusal::NotFinalized);
+        cluster.finalize(FeatureLevel(4));
+        for number in 0..OBJECTIVES_MAX {
+            cluster.done(set(&number.to_string(), 1));
+        }
+        assert_eq!(cluster.refused(set("more", 1)), Refusal::LimitExceeded);
+        cluster.done(set("0", 2));
+        assert_eq!(cluster.state.objectives()["0"].rto_ms_max, Some(2));
+        cluster.done(remove("0"));
+        cluster.done(set("more", 1));
+    }
+
+    #[test]
+    fn objectives_outlast_a_snapshot_and_the_replacement_of_the_group() {
+        let mut cluster = Cluster::of(&["a"], 1);
+        cluster.finalize(FeatureLevel(4));
+        cluster.done(set("gold", 5000));
+        let stored = GlobalState::decode(&cluster.state.encode()).unwrap();
+        let mut successor = Cluster { state: GlobalState::new() };
+        successor.done(stored.refound_command(1));
+        assert_eq!(successor.state.objectives()["gold"], cluster.state.objectives()["gold"]);
+    }
+
+    #[test]
+    fn the_commands_match_their_sample() {
+        let sample = include_bytes!("../../samples/objective-commands-1.bin");
+        crate::tests::check("objective-commands-1", sample, &[set("gold", 5000), remove("gold")]);
+    }
+}
