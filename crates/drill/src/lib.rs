@@ -20,6 +20,7 @@ mod faults;
 mod growth;
 pub mod measure;
 pub mod monitor;
+pub mod period_report;
 #[cfg(test)]
 mod rehearsal;
 pub mod report;

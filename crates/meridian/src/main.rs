@@ -101,6 +101,7 @@ async fn perform(
         Command::Migrate(args) => migrate::run(&args, shell.output).await?,
         Command::Drill(args) => return meridian_drill::run(*args, shell).await,
         Command::Monitor(args) => return meridian_drill::monitor::run(args, shell).await,
+        Command::Report(args) => return meridian_drill::period_report::run(args, shell).await,
         Command::Verify(args) => return meridian_drill::verify::run(args, shell).await,
         Command::Bench(args) => return meridian_drill::bench::run(args, shell).await,
         Command::Completion { shell } => help::print_completion(shell),

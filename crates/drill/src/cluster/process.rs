@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 
 use crate::workload::load::eventually;
 
-/// The default of `--cluster` for `admin`, `console`, `verify` and `monitor`. Drills and their child processes ignore it.
+/// The default of `--cluster` for `admin`, `console`, `verify`, `monitor` and `report`. Drills and their child processes ignore it.
 pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
 /// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
 pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";

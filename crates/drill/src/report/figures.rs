@@ -238,7 +238,7 @@ fn number(value: f64) -> String {
 }
 
 /// Milliseconds with a unit.
-pub(super) fn duration(ms: f64) -> String {
+pub(crate) fn duration(ms: f64) -> String {
     if !ms.is_finite() {
         "never".to_owned()
     } else if ms >= 10_000.0 {

@@ -35,7 +35,7 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 pub use environment::Environment;
-pub(crate) use figures::count_of;
+pub(crate) use figures::{count_of, duration};
 pub use series::{Bucket, LagSample, buckets};
 pub use verdict::{Ending, Objectives, Verdict};
 

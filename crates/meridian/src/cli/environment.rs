@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Only `admin`, `console`, `verify` and `monitor` read the variables. A drill reaches an existing cluster only through
+//! - Only `admin`, `console`, `verify`, `monitor` and `report` read the variables. A drill reaches an existing cluster only through
 //!   `--cluster`.
 //! - The secret of the environment belongs to the cluster of the environment. It is not used for a cluster that
 //!   `--endpoint` or another cluster file names.
@@ -29,6 +29,8 @@ pub fn complete(cli: &mut Cli) -> anyhow::Result<()> {
         Command::Console(args) => Some(&mut args.cluster_secret_file),
         Command::Verify(args) => Some(&mut args.cluster_secret_file),
         Command::Monitor(args) => Some(&mut args.cluster_secret_file),
+        Command::Report(args) if args.access_key_file.is_some() => None,
+        Command::Report(args) => Some(&mut args.cluster_secret_file),
         Command::Drill(_) => return complete_authority(cli),
         _ => return Ok(()),
     };

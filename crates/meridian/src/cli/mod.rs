@@ -15,6 +15,7 @@ use crate::serve::ConfigArgs;
 use clap::{Parser, Subcommand};
 use meridian_drill::bench::BenchArgs;
 use meridian_drill::monitor::MonitorArgs;
+use meridian_drill::period_report::ReportArgs;
 use meridian_drill::verify::VerifyArgs;
 use meridian_drill::{DrillArgs, Output};
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ const GLOBAL: &str = "Global options";
 #[command(name = "meridian", version, propagate_version = true)]
 #[command(long_version = env!("MERIDIAN_LONG_VERSION"))]
 pub struct Cli {
-    /// The cluster.json of an existing cluster [default for admin, console, verify and monitor: $MERIDIAN_CLUSTER].
+    /// The cluster.json of an existing cluster [default for admin, console, verify, monitor and report: $MERIDIAN_CLUSTER].
     #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// The certificate authorities to trust [default: `ca` in the cluster file, $AWS_CA_BUNDLE, or the system's].
@@ -73,6 +74,8 @@ pub enum Command {
     Drill(Box<DrillArgs>),
     /// Watch a cluster with a light, continuous load, and report every outage.
     Monitor(MonitorArgs),
+    /// Join the drills, outages, restore tests and objectives of a period into one page.
+    Report(ReportArgs),
     /// Compare the replicas of each partition, and the regions of each global table.
     Verify(VerifyArgs),
     /// Measure an endpoint under load.

@@ -1,0 +1,154 @@
+//! `meridian report`: one page about the drills, outages, restore tests and objectives of a period.
+//!
+//! `cluster` and `files` collect the evidence, `summary` judges it, and `html` and `trend` show the result.
+//!
+//! # Invariants
+//!
+//! - It changes nothing in the cluster, and replaces no file that another command wrote.
+//! - What could not be read, or was dropped from a bounded history, is named in the report.
+//!
+//! Tested by `period_report/tests.rs` without a cluster, and by `tests/console/test_period_report.py`.
+
+mod cluster;
+mod files;
+mod html;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod trend;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use meridian_client::cluster_file::Cluster;
+use meridian_client::operator_key;
+use meridian_control::time::iso_label;
+use serde_json::{Value, json};
+
+use crate::cli::args::{Output, Shell};
+use crate::cli::durations::span;
+use crate::cli::times::moment;
+use crate::report::history::REPORT_FILE;
+use summary::{Period, Summary};
+
+/// The field `kind` of `report.json`, which tells it from the report of a drill or an outage.
+const KIND: &str = "period_report";
+const PAGE_FILE: &str = "report.html";
+
+/// Arguments of `meridian report`.
+#[derive(Debug, Clone, Args)]
+pub struct ReportArgs {
+    /// The start of the period: a date in UTC such as 2027-01-01, an RFC 3339 time, or an age such as 90d
+    /// [default: everything that is recorded].
+    #[arg(long, value_name = "TIME", value_parser = period_start)]
+    pub from: Option<u64>,
+    /// The end of the period; a date includes that day [default: now].
+    #[arg(long, value_name = "TIME", value_parser = period_end)]
+    pub until: Option<u64>,
+    /// Where `report.html` and `report.json` are written.
+    #[arg(long, value_name = "DIR", default_value = "recovery-report")]
+    pub report: PathBuf,
+    /// Also count the reports that drills or monitors of any release wrote into this directory; may be repeated.
+    #[arg(long, value_name = "DIR")]
+    pub include: Vec<PathBuf>,
+    /// Exit with status 1 if a run or a restore test failed, 3 if an objective was missed, and 4 if evidence is
+    /// missing.
+    #[arg(long)]
+    pub check: bool,
+    /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
+    #[arg(long, value_name = "FILE")]
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Authenticate with an access key instead, as printed by `admin key add --output json`. It needs the
+    /// permission `read`.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster_secret_file")]
+    pub access_key_file: Option<PathBuf>,
+}
+
+fn period_start(text: &str) -> Result<u64, String> {
+    parse_time(text, "00:00:00")
+}
+
+fn period_end(text: &str) -> Result<u64, String> {
+    parse_time(text, "23:59:59.999")
+}
+
+fn parse_time(text: &str, time_of_day: &str) -> Result<u64, String> {
+    let ago = |age: Duration| SystemTime::now().checked_sub(age).map_or(0, unix_ms);
+    // A year or a date without dashes would pass for seconds since 1970.
+    let exact = moment(text).ok().filter(|_| text.len() > "20270101".len());
+    let written = exact.map_or_else(|| moment(&format!("{text}T{time_of_day}Z")), Ok);
+    written.or_else(|_| span(text).map(ago)).map_err(|_| {
+        "write a date such as 2027-01-01, a time such as 2027-01-01T07:30:00Z (Z is UTC), or an age such as 90d"
+            .to_owned()
+    })
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// `2027-01-01 07:30:00`, in UTC.
+fn date_time(ms: u64) -> String {
+    iso_label(ms).split('.').next().unwrap_or_default().replace('T', " ")
+}
+
+/// Writes the report. Without `--check`, the exit status says only whether that succeeded.
+pub async fn run(args: ReportArgs, shell: Shell) -> anyhow::Result<ExitCode> {
+    let file = shell.cluster.context("report needs --cluster FILE or MERIDIAN_CLUSTER")?;
+    let period = Period { from_ms: args.from, until_ms: args.until };
+    let now_ms = unix_ms(SystemTime::now());
+    ensure!(
+        period.from_ms.unwrap_or(0) <= period.until_ms.unwrap_or(now_ms),
+        "the period is empty, because --from is later than its end"
+    );
+    check_directory(&args.report)?;
+    operator_key::install(args.access_key_file.as_deref())?;
+    let known = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
+    let mut evidence = cluster::collect(&known, period).await?;
+    files::include(&args.include, period, &mut evidence)?;
+    let summary = Summary::new(evidence, period, now_ms);
+    write(&summary, &args.report)
+        .with_context(|| format!("cannot write the report to {}", args.report.display()))?;
+
+    for warning in summary.gaps.iter().chain(&summary.notes) {
+        meridian_client::stderr::line(format!("warning: {warning}"));
+    }
+    let (verdict, statement) = (summary.verdict, summary.statement());
+    let page = args.report.join(PAGE_FILE).display().to_string();
+    match shell.output {
+        Output::Json => {
+            println!("{}", json!({"verdict": verdict, "statement": statement, "page": page}));
+        }
+        Output::Text => println!("{}: {statement}\nReport: {page}", verdict.label()),
+    }
+    Ok(ExitCode::from(if args.check { verdict.exit_status() } else { 0 }))
+}
+
+fn check_directory(directory: &Path) -> anyhow::Result<()> {
+    let content = std::fs::read(directory.join(REPORT_FILE)).unwrap_or_default();
+    let earlier: Value = serde_json::from_slice(&content).unwrap_or_default();
+    let is_used = [REPORT_FILE, PAGE_FILE].iter().any(|name| directory.join(name).exists());
+    ensure!(
+        !is_used || earlier["kind"] == KIND,
+        "{} has a report that `meridian report` did not write; name another directory with --report. To count \
+         the report of a drill or a monitor, give its directory with --include",
+        directory.display()
+    );
+    Ok(())
+}
+
+/// The JSON comes first, because it marks the directory as this command's.
+fn write(summary: &Summary, directory: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let json = serde_json::to_string_pretty(summary)? + "\n";
+    for (name, text) in [(REPORT_FILE, json), (PAGE_FILE, html::page(summary))] {
+        let partial = directory.join(format!(".{name}.partial"));
+        std::fs::write(&partial, text)?;
+        std::fs::rename(&partial, directory.join(name))?;
+    }
+    Ok(())
+}
