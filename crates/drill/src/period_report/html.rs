@@ -69,12 +69,15 @@ const DEFINITIONS: [(&str, &str); 9] = [
         "missed",
         "In at least one run, the table missed its present objective or the limits of that run.",
     ),
-    ("not measured", "The table has an objective, but no run measured everything that it limits."),
+    (
+        "not measured",
+        "The table has an objective, but no run with a fault measured everything that it limits. An evacuation has no fault.",
+    ),
     ("unavailable", "The table stayed down during a run, but missed no objective."),
     ("skipped", "The drill did not begin, and changed nothing."),
     (
         "undone",
-        "The drill stopped renewing its lease, and the cluster undid its changes. It counts as failed.",
+        "The drill was killed or cancelled, or lost its lease, and its changes had to be undone. It counts as failed.",
     ),
     (
         "incomplete",
@@ -191,6 +194,8 @@ fn run_row(number: usize, run: &Run) -> String {
     let facts = [
         Some(format!("{}{}", if run.is_unattended { "unattended " } else { "" }, run.kind)),
         run.region.clone(),
+        run.is_planned.then(|| "planned move".to_owned()),
+        run.is_undo_abandoned.then(|| "not completely undone".to_owned()),
         run.version.as_ref().map(|version| format!("release {version}")),
     ];
     let facts = Vec::from_iter(facts.into_iter().flatten()).join(", ");

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - One miss decides a table's verdict, whatever later runs show.
-//! - A table has met its objective only if a run measured everything that the objective limits.
+//! - A table has met its objective only if a run measured everything that the objective limits. A planned move can
+//!   miss an objective, but says nothing about the loss of a region, and so cannot meet one.
 //! - A period without a measurement has not passed.
 //!
 //! Tested by `period_report/tests.rs`.
@@ -301,7 +302,7 @@ fn note_limits(evidence: &mut Evidence, period: Period) {
 
 fn tables(evidence: &Evidence) -> Vec<TableSummary> {
     let stored = &evidence.objectives.tables;
-    let mut results: BTreeMap<&str, Vec<(usize, &TableResult)>> = evidence
+    let mut results: BTreeMap<&str, Vec<(usize, &Run, &TableResult)>> = evidence
         .tables
         .iter()
         .chain(stored.keys())
@@ -309,7 +310,7 @@ fn tables(evidence: &Evidence) -> Vec<TableSummary> {
         .collect();
     for (number, run) in (1..).zip(&evidence.runs) {
         for result in &run.tables {
-            results.entry(result.table.as_str()).or_default().push((number, result));
+            results.entry(result.table.as_str()).or_default().push((number, run, result));
         }
     }
     let mut tables = Vec::new();
@@ -323,16 +324,16 @@ fn tables(evidence: &Evidence) -> Vec<TableSummary> {
 fn table(
     name: &str,
     stored: Option<TableObjective>,
-    results: &[(usize, &TableResult)],
+    results: &[(usize, &Run, &TableResult)],
 ) -> TableSummary {
-    let last_limits = results.iter().map(|(_, result)| result.objective).rfind(has_limits);
+    let last_limits = results.iter().map(|(_, _, result)| result.objective).rfind(has_limits);
     let objective = stored.or(last_limits).unwrap_or_default();
     let mut table = TableSummary { table: name.to_owned(), objective, ..TableSummary::default() };
     let mut is_met = false;
-    for &(number, result) in results {
+    for &(number, run, result) in results {
         // The limits of one drill say nothing about another run, but a stored objective applies to all.
         let judged = stored.map_or(result.is_met, |limits| meets(result, limits));
-        is_met |= judged == Some(true);
+        is_met |= judged == Some(true) && !run.is_planned;
         if judged == Some(false) || result.is_met == Some(false) {
             table.missed_in.push(number);
         }

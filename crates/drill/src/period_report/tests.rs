@@ -113,6 +113,14 @@ fn a_table_meets_only_what_was_measured() {
 }
 
 #[test]
+fn an_evacuation_can_miss_an_objective_but_not_meet_it() {
+    for (rto_ms, expected) in [(100, TableVerdict::NotMeasured), (6000, TableVerdict::Missed)] {
+        let run = Run { is_planned: true, ..passed(1, vec![recovered("t", rto_ms)]) };
+        assert_eq!(summary(evidence(&[("t", RTO_5S)], vec![run])).tables[0].verdict, expected);
+    }
+}
+
+#[test]
 fn every_run_is_shown_and_the_worst_decides_the_exit_status() {
     use RunVerdict::{Failed, Interrupted, ObjectiveMissed, Passed, Skipped, Undone};
     for (verdicts, status) in [
