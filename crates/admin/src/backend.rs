@@ -10,6 +10,7 @@
 
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
+use crate::types::{AcquireLeaseRequest, ReleaseLeaseRequest, RenewLeaseRequest, Run, RunsQuery};
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
     LeftItemsRequest, MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, RewindRequest,
@@ -56,6 +57,23 @@ pub enum TriggerCall {
     Create(CreateTriggerRequest),
     Update(UpdateTriggerRequest),
     Delete(DeleteTriggerRequest),
+}
+
+/// A call on the lease of a drill or on the history of runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DrillCall {
+    Lease,
+    Acquire(AcquireLeaseRequest),
+    Renew(RenewLeaseRequest),
+    Release(ReleaseLeaseRequest),
+    /// A call that needs the permission `operate`, and is refused unless the drill holds the lease.
+    Fenced {
+        drill: String,
+        call: Box<AdminCall>,
+    },
+    Runs(RunsQuery),
+    Record(Run),
+    Measurements,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,6 +155,7 @@ pub enum AdminCall {
     RecoveredTables,
     RecoverStrong(Box<RecoverStrongRequest>),
     RecoverKinesis(Box<RecoverKinesisRequest>),
+    Drill(Box<DrillCall>),
     Backups,
     CopyBackup(CopyBackupRequest),
     Triggers,
@@ -395,6 +414,12 @@ impl AdminCall {
             | AdminCall::RewindProgress { .. }
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
+            AdminCall::Drill(call) => match **call {
+                DrillCall::Lease | DrillCall::Runs(_) | DrillCall::Measurements => {
+                    AdminPermission::Read
+                }
+                _ => AdminPermission::Operate,
+            },
             AdminCall::Conflicts { .. }
             | AdminCall::Notices(_)
             | AdminCall::Comparisons { keys: true }

@@ -27,6 +27,12 @@ impl<R> Call<R> {
         Call { request, response: PhantomData }
     }
 
+    /// Has the node refuse a change to a region or a route unless this drill holds the lease.
+    pub fn for_drill(mut self, drill: &str) -> Self {
+        self.request.path += &format!("?drill={}", escaped(drill));
+        self
+    }
+
     /// Leaves the response as JSON, so that printing it keeps the fields of later releases.
     pub fn verbatim(self) -> Call<Value> {
         Call::new(self.request)
@@ -281,6 +287,16 @@ routes! {
     record_run(): POST "/admin/runs/record", Run => Empty;
     /// The newest measurement of each table for the loss of each region.
     measurements(): GET "/admin/runs/measurements" => Measurements;
+    /// The drill that holds the cluster's lease.
+    drill_lease(): GET "/admin/drill" => DrillLease;
+    /// Gives a drill the lease, unless another has it. Requires feature level 4.
+    acquire_lease(): POST "/admin/drill/acquire", AcquireLeaseRequest => DrillLease;
+    /// Renews the lease of a drill, and stores its journal.
+    renew_lease(): POST "/admin/drill/renew", RenewLeaseRequest => DrillLease;
+    /// Ends the lease of a drill, or leaves the rest of its undo to the cluster.
+    release_lease(): POST "/admin/drill/release", ReleaseLeaseRequest => DrillLease;
+    /// Makes the node end the faults of a drill unless the call is repeated in time.
+    lease_faults(): POST "/admin/faults/lease", FaultLease => NodeFaults;
     /// The node's injected faults.
     faults(): GET "/admin/faults" => NodeFaults;
     /// The members of the cluster, also while the node is crashed.

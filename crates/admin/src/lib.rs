@@ -11,6 +11,7 @@ pub mod backend;
 mod body;
 pub mod calls;
 pub mod client;
+pub mod drill_claims;
 mod error;
 pub mod fault;
 pub mod fill_progress;

@@ -139,6 +139,8 @@ pub enum Feature {
     Cancellation,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
+    /// The lease of a drill and the history of runs: their command and their records.
+    Drills,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
     DurableTokens,
     /// The timestamps that other regions have acknowledged, in a partition's log and its marks.
@@ -210,6 +212,7 @@ impl Feature {
             Feature::PlanAdoption => FeatureLevel(4),
             Feature::Cancellation => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
+            Feature::Drills => FeatureLevel(4),
             Feature::Rewind => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -272,6 +275,7 @@ impl Feature {
             Feature::PlanAdoption => "`adopt` in a backup plan",
             Feature::Cancellation => "cancelling a backup, its copy, an export or an import",
             Feature::JobFences => "fencing the writes of a job",
+            Feature::Drills => "keeping the lease of a drill or the history of runs",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
             Feature::RemovedSources => "dropping the index positions of removed partitions",

@@ -18,6 +18,7 @@ pub mod backup_plan;
 pub mod change_history;
 pub mod changes;
 pub mod copy_origin;
+pub mod drills;
 pub mod feature_level;
 pub mod global;
 pub mod health;

@@ -16,7 +16,7 @@ open_enum! {
 }
 
 open_enum! {
-    /// A run is `skipped` if it changed nothing, and `undone` if the cluster ended it because its lease expired.
+    /// A run is `skipped` if it changed nothing, and `undone` if it was killed or cancelled, or its lease expired.
     pub enum RunVerdict {
         Failed = "failed",
         Passed = "passed",
@@ -37,12 +37,18 @@ pub struct Run {
     pub scenario: String,
     /// The region that was lost or evacuated, if there was exactly one.
     pub region: Option<String>,
+    /// No fault took that region down, as in an evacuation, so the run does not measure its loss.
+    #[serde(default)]
+    pub is_planned: bool,
     pub began_ms: u64,
     pub ended_ms: u64,
     pub verdict: RunVerdict,
     /// Why it did not pass.
     pub reason: Option<String>,
     pub is_unattended: bool,
+    /// The cluster's undo was given up, and `reason` says what remains.
+    #[serde(default)]
+    pub is_undo_abandoned: bool,
     /// The release of the nodes.
     pub version: Option<String>,
     /// The worst of the trials, for the run's own table. Null if it was not measured or did not recover.
@@ -120,4 +126,21 @@ pub struct Measurement {
     /// The id of the run, and its end.
     pub run: String,
     pub at_ms: u64,
+}
+
+impl TableResult {
+    pub fn is_problem(&self) -> bool {
+        self.is_met == Some(false)
+            || matches!(self.outcome, TableOutcome::NotRecovered | TableOutcome::Unavailable)
+    }
+}
+
+impl Run {
+    /// Orders the tables so that the last ones are the first to omit.
+    pub fn sort_worst_first(&mut self) {
+        self.tables.sort_by_key(|it| {
+            let is_measured = it.outcome != TableOutcome::NotMeasured;
+            std::cmp::Reverse((it.is_met == Some(false), it.is_problem(), is_measured, it.rto_ms))
+        });
+    }
 }

@@ -59,6 +59,7 @@ impl GlobalState {
             Command::Share(shares) => self.share(shares),
             Command::CopyLifecycle { node, lifecycle } => self.copy_lifecycle(*node, *lifecycle),
             Command::Operation(command) => self.change_operation(command),
+            Command::Drill(command) => self.change_drills(command),
             Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
             Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
             Command::RestoreRoute { name, region, route } => {

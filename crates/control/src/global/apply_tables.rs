@@ -71,6 +71,7 @@ impl GlobalState {
             | Command::Share(_)
             | Command::CopyLifecycle { .. }
             | Command::Operation(_)
+            | Command::Drill(_)
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
             | Command::RestoreRoute { .. }

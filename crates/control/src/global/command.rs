@@ -245,6 +245,8 @@ pub enum Command {
         name: String,
         share: Option<ReadShare>,
     },
+    /// Requires `Feature::Drills`.
+    Drill(Box<super::DrillCommand>),
     /// Requires `Feature::BackupPlans`.
     BackupPlan(super::PlanCommand),
     /// Requires `Feature::Delivery`.

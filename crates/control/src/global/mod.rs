@@ -19,6 +19,7 @@ mod claims;
 mod command;
 mod completeness;
 mod deliveries;
+mod drills;
 mod fencing;
 mod handover;
 mod lifecycle;
@@ -44,6 +45,7 @@ pub use backup_plans::{PlanCommand, TableReport};
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
 pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
+pub use drills::{DrillCommand, Drills};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
 use meridian_derive::ThreadSafe;
@@ -224,6 +226,8 @@ pub struct GlobalState {
     /// The latest operation of each kind on each region, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) operations: Vec<Operation>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) drills: Drills,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backup_plans: BTreeMap<String, Plan>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -1,5 +1,6 @@
 //! The node's implementation of the admin API.
 
+pub(crate) mod drills;
 pub mod entries;
 pub mod health;
 pub mod inspect;
@@ -82,6 +83,7 @@ impl AdminBackend for Node {
                 self.notices.add_abandoned(posted.abandoned);
                 self.notices.add(posted.notices).map(|()| Empty {})?.to_json()
             }
+            AdminCall::Drill(call) => drills::call(self, *call).await?,
             AdminCall::Operations => list_operations(self).await.to_json(),
             AdminCall::OperationCancel { id } => cancel_operation(self, &id).await?.to_json(),
             AdminCall::RegionAddAndFill { region, rebuild, tables } => {

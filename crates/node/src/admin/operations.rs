@@ -4,6 +4,7 @@
 
 mod catalog;
 pub(crate) mod deadlines;
+mod drill;
 mod entry;
 mod jobs;
 mod members;
@@ -135,6 +136,7 @@ fn is_recent(node: &Node, operation: &Operation) -> bool {
 async fn entries(node: &Node) -> Vec<Entry> {
     let (global, mut entries) = (node.control.global_state(), catalog::entries(node));
     entries.retain(|it| is_recent(node, &it.operation));
+    entries.extend(global.drills().lease.as_ref().map(|lease| drill::of_lease(node, lease)));
     entries
         .extend(join_all(global.operations().iter().map(|it| members::of_region(node, it))).await);
     entries

@@ -2,6 +2,7 @@
 //!
 //! `replica::tasks::supervisor` defines what a critical and a restartable task are.
 
+use crate::admin::drills::{history, tables::DrillTables, undo};
 use crate::admin::operations::deadlines::Deadlines;
 use crate::auth::identities;
 use crate::encryption::rewrite;
@@ -54,6 +55,8 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("trigger metrics", context, |node, _| {
         meridian_delivery::progress::publish(node)
     });
+    node.spawn_restartable("drill lease", node, undo::run);
+    node.spawn_restartable("drill metrics", context, |node, _| history::publish(node));
     node.spawn_restartable("bundle cleanup", archive, sweeper::run);
     node.spawn_restartable("vault checks", archive, |node, _| checks::watch(node));
     node.spawn_restartable("backup metrics", context, |node, _| protection::publish(node));
@@ -115,6 +118,7 @@ fn start_region_tasks(node: &Arc<Node>) {
     node.spawn_region_task("shard rollover", context, EnableRollover::new);
     node.spawn_region_task("kinesis destinations", &node.delivery, Transitions::new);
     node.spawn_region_task("delivery reports", &node.replication, Reporter::new);
+    node.spawn_region_task("drill tables", node, DrillTables);
     node.spawn_region_task("backup cleanup", archive, Cleaner::new);
     node.spawn_region_task("backup manifests", archive, Manifests::new);
     node.spawn_region_task("backup scrub", archive, Scrubber::new);

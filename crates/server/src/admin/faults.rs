@@ -4,9 +4,11 @@ use crate::faults::Faults;
 use http::Method;
 use meridian_admin::backend::{AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, StartFault, StopFault};
+use meridian_admin::types::FaultLease;
 use meridian_admin::{Body, InvalidBody};
 use meridian_control::identities::AdminPermission;
 use serde_json::Value;
+use std::sync::Arc;
 
 /// A request below `/admin/faults`.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +17,7 @@ pub enum FaultCall {
     Members,
     Start(StartFault),
     Stop(StopFault),
+    Lease(FaultLease),
 }
 
 impl FaultCall {
@@ -29,6 +32,7 @@ impl FaultCall {
             (&Method::GET, ["nodes"]) => Ok(FaultCall::Members),
             (&Method::POST, ["start"]) => StartFault::from_json(body).map(FaultCall::Start),
             (&Method::POST, ["stop"]) => StopFault::from_json(body).map(FaultCall::Stop),
+            (&Method::POST, ["lease"]) => FaultLease::from_json(body).map(FaultCall::Lease),
             _ => return None,
         })
     }
@@ -36,16 +40,19 @@ impl FaultCall {
     pub(super) fn needs(&self) -> AdminPermission {
         match self {
             FaultCall::List | FaultCall::Members => AdminPermission::Read,
-            FaultCall::Start(_) | FaultCall::Stop(_) => AdminPermission::Operate,
+            FaultCall::Start(_) | FaultCall::Stop(_) | FaultCall::Lease(_) => {
+                AdminPermission::Operate
+            }
         }
     }
 
-    pub(super) async fn run(&self, faults: &Faults) -> Result<Value, AdminError> {
+    pub(super) async fn run(&self, faults: &Arc<Faults>) -> Result<Value, AdminError> {
         match self {
             FaultCall::List => {}
             FaultCall::Members => return Ok(faults.members().to_json()),
             FaultCall::Start(request) => faults.start(request).await?,
             FaultCall::Stop(request) => faults.stop(request.id.as_deref()),
+            FaultCall::Lease(lease) => faults.renew_lease(lease)?,
         }
         Ok(faults.list().to_json())
     }

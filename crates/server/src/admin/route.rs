@@ -1,5 +1,6 @@
 //! Maps a path and a body to an admin call.
 
+mod drills;
 mod identities;
 
 use super::faults::FaultCall;
@@ -71,7 +72,7 @@ pub fn action(method: &Method, uri: &Uri, body: &Value) -> Result<Action, Unrout
         Method::GET => reading(&path, &query).map(Action::Call),
         Method::POST => match path[..] {
             ["admin", "blackhole"] => Ok(Action::BlackHole(BlackholeRequest::from_json(body)?.on)),
-            _ => doing(&path, body).map(Action::Call),
+            _ => doing(&path, body).map(|call| Action::Call(drills::fenced(call, &query))),
         },
         _ => Err(Unroutable::NotFound),
     }
@@ -83,6 +84,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "tables"] => AdminCall::Tables,
         ["admin", "regions"] => AdminCall::Regions { survivors: query.flag("survivors")? },
         ["admin", "comparisons"] => AdminCall::Comparisons { keys: query.flag("keys")? },
+        ["admin", "drill" | "runs", ..] => drills::reading(path, query)?,
         ["admin", "operations"] => AdminCall::Operations,
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
@@ -151,6 +153,7 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             AdminCall::ClusterInit { nodes }
         }
         ["admin", "notices"] => AdminCall::Notices(Notices::from_json(body)?),
+        ["admin", "drill" | "runs", _] => drills::doing(path, body)?,
         ["admin", "upgrade", "finalize"] => AdminCall::FinalizeUpgrade,
         ["admin", "region", region, verb] => of_region(region.to_owned(), verb, body)?,
         ["admin", "operations", "cancel"] => {

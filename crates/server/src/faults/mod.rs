@@ -12,6 +12,7 @@
 //!
 //! Tested by `tests.rs`, and with real processes by `crates/meridian/tests/faults.rs`.
 
+mod lease;
 mod state;
 mod store;
 #[cfg(test)]
@@ -73,6 +74,8 @@ pub struct Faults {
     changed: watch::Sender<()>,
     /// Held while a clock fault is checked against the other nodes.
     clock_admission: tokio::sync::Mutex<()>,
+    /// Ends the faults of a drill that stops renewing them.
+    lease_timer: Mutex<Option<tokio::task::JoinHandle<()>>>,
 }
 
 impl Faults {
@@ -86,6 +89,7 @@ impl Faults {
             state: Mutex::default(),
             changed: watch::Sender::new(()),
             clock_admission: tokio::sync::Mutex::default(),
+            lease_timer: Mutex::default(),
         };
         let mut state = faults.state();
         state.members = stored.members;

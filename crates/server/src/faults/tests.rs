@@ -178,3 +178,20 @@ async fn outside_a_playground_a_clock_fault_is_checked_again_once_it_is_visible(
     assert_eq!(*host.applied.lock().unwrap(), [clock("c", 5).fault]);
     assert!(refusal(&faults, clock("d", 1)).await.contains("agreed time"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_faults_of_a_drill_end_when_it_stops_renewing_them() {
+    let (faults, drill) = (open(options(None)), "drill-00000000000000aa");
+    let lease = meridian_admin::types::FaultLease { drill: drill.into(), duration_ms: 1000 };
+    for id in [format!("{drill}-1"), "other".to_owned()] {
+        faults.start(&request(&id, FaultKind::Blackhole, 60_000)).await.unwrap();
+    }
+    for _ in 0..3 {
+        faults.renew_lease(&lease).unwrap();
+        tokio::time::sleep(Duration::from_millis(900)).await;
+    }
+    assert_eq!(ids(&faults).len(), 2);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert_eq!(ids(&faults), ["other"]);
+    assert!(faults.renew_lease(&Default::default()).is_err());
+}

@@ -48,6 +48,8 @@ kinds! {
     Restore = "restore",
     RebuildArchive = "rebuild-archive",
     VerifyBackup = "verify-backup",
+    Drill = "drill",
+    UndoDrill = "undo-drill",
 }
 
 /// How an operation is stopped.
@@ -60,6 +62,8 @@ pub(super) enum Cancellation {
     RemoveJoining(NodeId, Lifecycle),
     /// A command that takes effect only while the replica is being created.
     RemoveReplica(Box<global::Command>),
+    /// A command that takes effect only in the present phase of the lease.
+    Drill(Box<global::Command>),
     AbortIndex {
         table: TableId,
         index: TableId,

@@ -76,8 +76,8 @@ async fn execute(
         Cancellation::Conversion(table) => {
             return node.replication.cancel_conversion(&table).await.map(done);
         }
-        Cancellation::RemoveReplica(remove) => {
-            return propose_globally(node, &remove).await.map(done);
+        Cancellation::RemoveReplica(command) | Cancellation::Drill(command) => {
+            return propose_globally(node, &command).await.map(done);
         }
         Cancellation::CancelDrain(id) => return node.membership.cancel_drain(id).await.map(done),
         Cancellation::RemoveJoining(id, seen) => {

@@ -75,7 +75,12 @@ fn phases(kind: Kind) -> Vec<Phase> {
         // - `groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_again`
         // In `backup/rewinds/lifecycle.rs`:
         // - `a_rewind_is_cancelled_while_it_is_queued_and_while_it_writes`
-        Kind::MoveTables | Kind::Convert | Kind::Rewind => Vec::new(),
+        // In `regions/drills.rs`:
+        // - `a_cancelled_drill_is_fenced_and_an_operators_change_is_left_alone`
+        // - `an_undo_that_cannot_complete_is_cancelled`
+        Kind::MoveTables | Kind::Convert | Kind::Rewind | Kind::Drill | Kind::UndoDrill => {
+            Vec::new()
+        }
     }
 }
 

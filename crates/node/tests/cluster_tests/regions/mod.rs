@@ -2,6 +2,7 @@
 
 mod backfills;
 pub(crate) mod delayed_steps;
+mod drills;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;

@@ -1,0 +1,152 @@
+//! Decides which changes to regions and write regions are a drill's own. The drill and the cluster undo by these rules.
+//!
+//! Each change of state raises a region's epoch by one. Before it acts, a drill records the epochs and states that its
+//! action can lead to. Any other combination is someone else's change, and the region is left alone.
+//!
+//! # Invariants
+//!
+//! - An application table is moved only to its journaled write region, and only if the drill disrupted that region.
+//! - A table that leaves a region in service was moved by the operator, whose choice replaces the journaled one.
+//!
+//! Tested below, and by `safety/routes.rs` of `meridian-drill`.
+
+use crate::types::{RegionState, RegionSummary, TableRoute};
+use meridian_control::drills::lease::{Claims, RegionClaim, SeenRoute};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RegionChange {
+    Evacuate,
+    Fail,
+    /// Also the abort of an evacuation.
+    Failback,
+}
+
+/// A region is in a state that the drill did not cause.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", left_alone(.0))]
+pub struct ChangedByOthers(pub RegionSummary);
+
+fn left_alone(RegionSummary { name, state, epoch }: &RegionSummary) -> String {
+    let text = format!(
+        "{name} was changed by someone else during the drill and is left alone: it is {state} at epoch {epoch}"
+    );
+    match state {
+        RegionState::Active => text,
+        _ => format!("{text}; `meridian admin region failback {name}` returns it to service"),
+    }
+}
+
+/// With `auto_fail`, the cluster itself marks a region Lost that the drill has disrupted.
+pub fn explains(claim: &RegionClaim, region: &RegionSummary, auto_fail: bool) -> bool {
+    claim.expected.iter().any(|(epoch, state)| {
+        let auto_failed =
+            auto_fail && claim.disrupted && state != "Lost" && region.state == RegionState::Lost;
+        (*epoch == region.epoch && *state == region.state.as_str())
+            || (auto_failed && epoch.checked_add(1) == Some(region.epoch))
+    })
+}
+
+/// The epochs and states through which a change can take a region, beginning with the present one.
+pub fn outcomes(region: &RegionSummary, change: RegionChange) -> Vec<(u64, String)> {
+    use RegionChange::{Evacuate, Fail, Failback};
+    let next: &[(u64, &str)] = match (change, region.state.as_str()) {
+        // From feature level 3 on, an abort advances the epoch of the Draining region first.
+        (Evacuate, "Active") => {
+            &[(1, "Draining"), (2, "Evacuated"), (2, "Active"), (2, "Draining"), (3, "Active")]
+        }
+        (Evacuate | Failback, "Draining") => {
+            &[(1, "Evacuated"), (1, "Active"), (1, "Draining"), (2, "Active")]
+        }
+        (Evacuate, _) | (Fail, "Lost") => &[],
+        (Fail, _) => &[(1, "Lost")],
+        // From feature level 3 on, the region stays Active.
+        (Failback, "Active") => &[(1, "Active"), (1, "Lost"), (2, "Recovering"), (3, "Active")],
+        (Failback, "Recovering") => &[(1, "Active")],
+        (Failback, _) => &[(1, "Recovering"), (2, "Active")],
+    };
+    let all = std::iter::once((0, region.state.as_str())).chain(next.iter().copied());
+    all.map(|(steps, state)| (region.epoch + steps, state.to_owned())).collect()
+}
+
+/// Whether a region is out of service, or the drill has asked for that. An evacuation moves its tables first.
+fn displaces_tables(claims: &Claims, region: &str, regions: &[RegionSummary]) -> bool {
+    let mut expected = claims.regions.get(region).into_iter().flat_map(|claim| &claim.expected);
+    regions.iter().any(|it| it.name == region && it.state != RegionState::Active)
+        || expected.any(|(_, state)| state != RegionState::Active.as_str())
+}
+
+/// Notes the completed moves since the previous call, and adopts those of the operator. It must precede each change of
+/// a region, which hides their cause.
+pub fn note_moves(claims: &mut Claims, regions: &[RegionSummary], routes: &[TableRoute]) {
+    for route in routes.iter().filter(|route| !route.is_moving) {
+        let (Some(seen), Some(present)) =
+            (claims.seen_routes.get(&route.table), &route.write_region)
+        else {
+            continue;
+        };
+        // A node that was cut off reports an earlier route.
+        if route.epoch < seen.epoch || *present == seen.write_region {
+            continue;
+        }
+        if !displaces_tables(claims, &seen.write_region, regions) {
+            claims.write_regions.insert(route.table.clone(), present.clone());
+        }
+        let seen = SeenRoute { write_region: present.clone(), epoch: route.epoch };
+        claims.seen_routes.insert(route.table.clone(), seen);
+    }
+}
+
+/// The tables that have left `region` for another write region. Only an operator removes a write region.
+pub fn moved_from(claims: &Claims, region: &str, routes: &[TableRoute]) -> Vec<String> {
+    let has_left = |route: &&TableRoute| {
+        claims.write_regions.get(&route.table).is_some_and(|original| original == region)
+            && route.write_region.as_ref().is_some_and(|present| present != region)
+    };
+    routes.iter().filter(has_left).map(|route| route.table.clone()).collect()
+}
+
+/// A warning about the tables of a region that is left alone.
+pub fn unrestored_write_regions(claims: &Claims, region: &str) -> Option<String> {
+    let recorded = claims.write_regions.iter().filter(|(_, original)| *original == region);
+    let tables: Vec<&str> = recorded.map(|(table, _)| table.as_str()).collect();
+    (!tables.is_empty()).then(|| {
+        format!(
+            "tables may have left their write region {region}; when it is in service, \
+             `meridian admin table move {} --to {region}` moves them back",
+            tables.join(",")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(state: &str, epoch: u64) -> RegionSummary {
+        RegionSummary { name: "r".into(), state: state.to_owned().into(), epoch }
+    }
+
+    #[test]
+    fn only_the_outcomes_of_the_drills_own_action_are_claimed() {
+        let expected = outcomes(&view("Active", 4), RegionChange::Evacuate);
+        let claim = RegionClaim { expected, disrupted: true, had_outage: false };
+        for (state, epoch) in [("Active", 4), ("Draining", 5), ("Evacuated", 6), ("Active", 6)] {
+            assert!(explains(&claim, &view(state, epoch), false), "{state} {epoch}");
+        }
+        // Marked Lost by an operator; failed back and evacuated again by an operator.
+        assert!(!explains(&claim, &view("Lost", 7), false));
+        assert!(!explains(&claim, &view("Evacuated", 10), true));
+    }
+
+    #[test]
+    fn a_lost_region_is_claimed_only_if_the_cluster_marks_disrupted_regions_itself() {
+        let claim = |disrupted| RegionClaim {
+            expected: vec![(1, "Active".into())],
+            disrupted,
+            had_outage: false,
+        };
+        assert!(explains(&claim(true), &view("Lost", 2), true));
+        assert!(!explains(&claim(true), &view("Lost", 2), false));
+        assert!(!explains(&claim(false), &view("Lost", 2), true));
+    }
+}

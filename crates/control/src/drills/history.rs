@@ -1,0 +1,221 @@
+//! The history of drills and outages.
+//!
+//! # Invariants
+//!
+//! - It has at most [`RUNS_MAX`] runs, [`ROWS_MAX`] results of tables, and [`MEASURED_MAX`] measurements of each region.
+//! - The newest measurement of a table outlasts the row and the run that it came from.
+//!
+//! Tested below.
+
+use crate::shared::Shared;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub const RUNS_MAX: usize = 400;
+/// Results of tables in all runs together.
+pub const ROWS_MAX: usize = 10_000;
+/// Results of tables that each run keeps in any case.
+const ROWS_KEPT: usize = 10;
+/// Tables with a measurement for the loss of one region.
+pub const MEASURED_MAX: usize = 5_000;
+
+/// Values of the admin API that the state machine needs.
+pub const DRILL: &str = "drill";
+pub const UNDONE: &str = "undone";
+pub const NOT_MEASURED: &str = "not_measured";
+
+/// The admin API's type of this name describes the fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    pub id: String,
+    pub kind: String,
+    pub scenario: String,
+    pub region: Option<String>,
+    pub is_planned: bool,
+    pub began_ms: u64,
+    pub ended_ms: u64,
+    pub verdict: String,
+    pub reason: Option<String>,
+    pub is_unattended: bool,
+    pub is_undo_abandoned: bool,
+    pub version: Option<String>,
+    pub rto_ms: Option<u64>,
+    pub rpo_ms: Option<u64>,
+    /// The worst first.
+    pub tables: Vec<Row>,
+    /// How many of the first rows show a problem.
+    pub problems: usize,
+    pub tables_omitted: u64,
+}
+
+/// The result of one table.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Row {
+    pub table: String,
+    pub outcome: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rto_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rpo_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stranded: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rto_ms_max: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rpo_ms_max: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_met: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+/// The measurements of one run that no later run has replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measured {
+    pub run: String,
+    pub at_ms: u64,
+    /// The outcome and the RTO of each table.
+    pub tables: BTreeMap<String, (String, Option<u64>)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// In the order of their beginnings.
+    pub runs: Vec<Shared<Run>>,
+    /// The end of the newest run that was dropped.
+    pub dropped_until_ms: Option<u64>,
+    /// By the lost region, the oldest first.
+    pub measured: BTreeMap<String, Vec<Measured>>,
+}
+
+impl Run {
+    /// The region whose loss it has measured.
+    pub fn lost_region(&self) -> Option<&String> {
+        self.region.as_ref().filter(|_| !self.is_planned)
+    }
+}
+
+impl History {
+    pub fn run(&self, id: &str) -> Option<&Run> {
+        self.runs.iter().find(|run| run.id == id).map(|run| &**run)
+    }
+
+    /// Adds a run, or replaces the one with its id.
+    pub(crate) fn record(&mut self, run: &Run) {
+        self.measure(run);
+        self.runs.retain(|known| known.id != run.id);
+        let at = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
+        self.runs.insert(at, Shared::new(run.clone()));
+        while self.runs.len() > RUNS_MAX {
+            let dropped = self.runs.remove(0);
+            self.dropped_until_ms = self.dropped_until_ms.max(Some(dropped.ended_ms));
+        }
+        self.trim(|known| if known.id == run.id { usize::MAX } else { known.problems });
+        self.trim(|_| 0);
+    }
+
+    /// Drops rows, from the oldest run on, while there are too many. A run keeps as many as `kept` returns.
+    fn trim(&mut self, kept: impl Fn(&Run) -> usize) {
+        let rows: usize = self.runs.iter().map(|run| run.tables.len()).sum();
+        let mut excess = rows.saturating_sub(ROWS_MAX);
+        for run in &mut self.runs {
+            let count = run.tables.len();
+            let dropped = count.saturating_sub(kept(run).max(ROWS_KEPT)).min(excess);
+            if dropped > 0 {
+                run.tables.truncate(count - dropped);
+                run.tables.shrink_to_fit();
+                run.tables_omitted = run.tables_omitted.saturating_add(dropped as u64);
+                excess -= dropped;
+            }
+        }
+    }
+
+    fn measure(&mut self, run: &Run) {
+        let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
+        let rows = run.tables.iter().filter(|row| row.outcome != NOT_MEASURED);
+        let tables = rows.map(|row| (row.table.clone(), (row.outcome.clone(), row.rto_ms)));
+        let all = self.measured.entry(region.clone()).or_default();
+        all.retain(|known| known.run != run.id);
+        let at = all.partition_point(|known| known.at_ms <= run.ended_ms);
+        all.insert(
+            at,
+            Measured { run: run.id.clone(), at_ms: run.ended_ms, tables: tables.collect() },
+        );
+        let mut seen = BTreeSet::new();
+        for known in all.iter_mut().rev() {
+            known.tables.retain(|table, _| seen.len() < MEASURED_MAX && seen.insert(table.clone()));
+        }
+        all.retain(|known| !known.tables.is_empty());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(number: u64, tables: std::ops::Range<usize>) -> Run {
+        let row = |table: usize| Row {
+            table: format!("table-{table:04}"),
+            outcome: "recovered".to_owned(),
+            rto_ms: Some(number),
+            ..Row::default()
+        };
+        Run {
+            id: number.to_string(),
+            region: Some("a".to_owned()),
+            began_ms: number * 10,
+            ended_ms: number * 10 + 5,
+            tables: tables.map(row).collect(),
+            ..Run::default()
+        }
+    }
+
+    /// The measured RTOs, in the order of the tables' names.
+    fn measured(history: &History) -> Vec<u64> {
+        let all: BTreeMap<_, _> = history.measured["a"].iter().flat_map(|it| &it.tables).collect();
+        all.into_values().filter_map(|(_, rto_ms)| *rto_ms).collect()
+    }
+
+    #[test]
+    fn a_year_of_weekly_drills_of_2500_tables_keeps_the_problems_and_the_newest_runs() {
+        let mut history = History::default();
+        for week in 0..52 {
+            history
+                .record(&Run { problems: if week == 3 { 700 } else { 0 }, ..run(week, 0..2500) });
+        }
+        let rows: Vec<usize> = history.runs.iter().map(|run| run.tables.len()).collect();
+        assert_eq!((rows[0], rows[3], rows[50], rows[51]), (ROWS_KEPT, 700, 2500, 2500));
+        assert_eq!(rows.iter().sum::<usize>(), ROWS_MAX);
+        assert_eq!(history.runs[0].tables_omitted, 2490);
+        assert_eq!(measured(&history), vec![51; 2500]);
+        assert!(serde_json::to_vec(&history).unwrap().len() < 1_000_000);
+    }
+
+    #[test]
+    fn problems_are_dropped_too_if_nothing_else_is_left() {
+        let mut history = History::default();
+        for number in 0..6 {
+            history.record(&Run { problems: 2500, region: None, ..run(number, 0..2500) });
+        }
+        let rows: Vec<usize> = history.runs.iter().map(|run| run.tables.len()).collect();
+        assert_eq!(rows, [10, 10, 2480, 2500, 2500, 2500]);
+    }
+
+    #[test]
+    fn a_measurement_outlasts_its_run_and_is_replaced_only_by_a_later_loss() {
+        let mut history = History::default();
+        history.record(&run(2, 0..3));
+        history.record(&run(3, 1..2));
+        history.record(&run(1, 0..4));
+        history.record(&Run { is_planned: true, ..run(4, 0..4) });
+        let mut unmeasured = run(5, 0..1);
+        unmeasured.tables[0].outcome = NOT_MEASURED.to_owned();
+        history.record(&unmeasured);
+        history.record(&unmeasured);
+        assert_eq!(Vec::from_iter(history.runs.iter().map(|it| it.began_ms)), [10, 20, 30, 40, 50]);
+        (6..406).for_each(|number| history.record(&run(number, 0..0)));
+        assert_eq!((history.runs.len(), history.dropped_until_ms), (RUNS_MAX, Some(55)));
+        assert_eq!(measured(&history), [2, 3, 2, 1]);
+    }
+}

@@ -1,0 +1,277 @@
+//! Applies the commands on the lease of a drill and on the history of runs.
+//!
+//! # Invariants
+//!
+//! - There is at most one lease, and it lasts until its drill is undone.
+//! - A revoked lease is never renewed, and the history has a run for it.
+//!
+//! Tested below.
+
+use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::drills::history::{self, History, Run};
+use crate::drills::lease::{Claims, Lease, Terms, Undo};
+use crate::feature_level::Feature;
+use crate::shared::Shared;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drills {
+    pub lease: Option<Lease>,
+    /// The id of the previous lease, which a delayed request must not acquire again.
+    pub ended: Option<String>,
+    pub history: Shared<History>,
+}
+
+/// A command on a lease that is not in the expected phase is refused with [`Refusal::StaleOperation`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrillCommand {
+    Acquire(Terms),
+    Renew {
+        id: String,
+        version: u64,
+        /// Absent if they have not changed.
+        claims: Option<Claims>,
+    },
+    /// The drill has undone its changes.
+    Release {
+        id: String,
+    },
+    /// Begins the undo, and records the run as undone unless the drill has recorded it.
+    Revoke {
+        id: String,
+        /// Refuses the command if the lease was renewed after this revision.
+        revision: Option<u64>,
+        cause: String,
+        at_ms: u64,
+    },
+    /// Records a step of the undo, unless another was recorded after `revision`.
+    Amend {
+        id: String,
+        revision: u64,
+        claims: Claims,
+        remarks: Vec<String>,
+        is_deleting: bool,
+    },
+    /// A region has deleted its tables of the drill.
+    Cleaned {
+        id: String,
+        region: String,
+    },
+    /// Ends the undo and the lease.
+    Finish {
+        id: String,
+        /// Why the undo is given up, and what remains.
+        abandoned: Option<String>,
+    },
+    Record(Run),
+}
+
+impl Drills {
+    /// The lease, if this drill holds it and it is not revoked.
+    pub fn held_by(&self, id: &str) -> Option<&Lease> {
+        self.lease.as_ref().filter(|lease| lease.terms.id == id && lease.undo.is_none())
+    }
+
+    /// Whether the lease of a drill is known to be over. Unlike its absence, this also holds in a stale state.
+    pub fn is_over(&self, id: &str) -> bool {
+        self.ended.as_deref() == Some(id)
+            || self.lease.as_ref().is_some_and(|it| it.terms.id == id && it.undo.is_some())
+    }
+
+    fn lease_mut(&mut self, id: &str, is_revoked: bool) -> Result<&mut Lease, Refusal> {
+        let lease = self.lease.as_mut();
+        let lease = lease.filter(|it| it.terms.id == id && it.undo.is_some() == is_revoked);
+        lease.ok_or(Refusal::StaleOperation)
+    }
+
+    fn end(&mut self) {
+        self.ended = self.lease.take().map(|lease| lease.terms.id);
+    }
+
+    fn apply(&mut self, command: &DrillCommand, now: u64) -> Result<(), Refusal> {
+        match command {
+            DrillCommand::Acquire(terms) if self.held_by(&terms.id).is_some() => {}
+            DrillCommand::Acquire(terms) if self.lease.is_some() || self.is_over(&terms.id) => {
+                return Err(Refusal::StaleOperation);
+            }
+            DrillCommand::Acquire(terms) => {
+                self.lease =
+                    Some(Lease { terms: terms.clone(), revision: now, ..Lease::default() });
+            }
+            DrillCommand::Renew { id, version, claims } => {
+                let lease = self.lease_mut(id, false)?;
+                lease.revision = now;
+                if let Some(claims) = claims.as_ref().filter(|_| *version > lease.claims_version) {
+                    (lease.claims_version, lease.claims) = (*version, Shared::new(claims.clone()));
+                }
+            }
+            DrillCommand::Release { id } => {
+                self.lease_mut(id, false)?;
+                self.end();
+            }
+            DrillCommand::Revoke { id, revision, cause, at_ms } => {
+                let lease = self.lease_mut(id, false)?;
+                if revision.is_some_and(|seen| seen != lease.revision) {
+                    return Err(Refusal::StaleOperation);
+                }
+                lease.undo = Some(Undo::default());
+                let run = undone(lease, cause, *at_ms);
+                if self.history.run(id).is_none() {
+                    self.history.record(&run);
+                }
+            }
+            DrillCommand::Amend { id, revision, claims, remarks, is_deleting } => {
+                let lease = self.lease_mut(id, true)?;
+                if lease.revision != *revision {
+                    return Err(Refusal::StaleOperation);
+                }
+                (lease.revision, lease.claims) = (now, Shared::new(claims.clone()));
+                let undo = lease.undo.get_or_insert_default();
+                undo.remarks.extend(remarks.iter().cloned());
+                undo.is_deleting = *is_deleting;
+            }
+            DrillCommand::Cleaned { id, region } => {
+                let undo = self.lease_mut(id, true)?.undo.get_or_insert_default();
+                undo.cleaned.insert(region.clone());
+            }
+            DrillCommand::Finish { id, abandoned } => {
+                let remarks = self.lease_mut(id, true)?.undo.take().unwrap_or_default().remarks;
+                if let Some(run) = self.history.runs.iter_mut().find(|run| run.id == *id) {
+                    let sentences = run.reason.take().into_iter().chain(remarks);
+                    let reason = Vec::from_iter(sentences.chain(abandoned.clone())).join(" ");
+                    run.reason = (!reason.is_empty()).then_some(reason);
+                    run.is_undo_abandoned = abandoned.is_some();
+                }
+                self.end();
+            }
+            DrillCommand::Record(run) => self.history.record(run),
+        }
+        Ok(())
+    }
+}
+
+fn undone(Lease { terms, claims, .. }: &Lease, cause: &str, at_ms: u64) -> Run {
+    Run {
+        id: terms.id.clone(),
+        kind: history::DRILL.to_owned(),
+        scenario: terms.scenario.clone(),
+        region: claims.subject.clone(),
+        is_planned: claims.is_planned,
+        began_ms: terms.began_ms,
+        ended_ms: at_ms.max(terms.began_ms),
+        verdict: history::UNDONE.to_owned(),
+        reason: Some(cause.to_owned()),
+        is_unattended: terms.is_unattended,
+        version: Some(terms.version.clone()),
+        ..Run::default()
+    }
+}
+
+impl GlobalState {
+    pub fn drills(&self) -> &Drills {
+        &self.drills
+    }
+
+    pub(super) fn change_drills(&mut self, command: &DrillCommand) -> CommandResult {
+        if !self.feature_level.allows(Feature::Drills) {
+            return Err(Refusal::NotFinalized);
+        }
+        let revision = self.revision();
+        self.drills.apply(command, revision).map(|()| Done::Changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feature_level::FeatureLevel;
+    use crate::global::Command;
+    use crate::global::tests::Cluster;
+    use serde_json::Value;
+
+    fn command(command: DrillCommand) -> Command {
+        Command::Drill(Box::new(command))
+    }
+
+    fn acquire(id: &str) -> Command {
+        command(DrillCommand::Acquire(Terms { id: id.to_owned(), ..Terms::default() }))
+    }
+
+    fn renew(version: u64, subject: &str) -> Command {
+        let claims = Claims { subject: Some(subject.to_owned()), ..Claims::default() };
+        command(DrillCommand::Renew { id: "one".to_owned(), version, claims: Some(claims) })
+    }
+
+    fn revoke(revision: Option<u64>) -> Command {
+        let (id, cause) = ("one".to_owned(), "It expired.".to_owned());
+        command(DrillCommand::Revoke { id, revision, cause, at_ms: 9 })
+    }
+
+    fn leased() -> Cluster {
+        let mut cluster = Cluster::of(&["a", "b"], 1);
+        cluster.finalize(FeatureLevel(3));
+        assert_eq!(cluster.refused(acquire("one")), Refusal::NotFinalized);
+        cluster.finalize(FeatureLevel(4));
+        cluster.done(acquire("one"));
+        cluster
+    }
+
+    #[test]
+    fn drills_never_overlap_and_a_delayed_request_acquires_nothing() {
+        let mut cluster = leased();
+        cluster.done(acquire("one"));
+        cluster.refused(acquire("two"));
+        cluster.refused(command(DrillCommand::Release { id: "two".to_owned() }));
+        cluster.done(command(DrillCommand::Release { id: "one".to_owned() }));
+        cluster.refused(acquire("one"));
+        cluster.done(acquire("two"));
+        cluster.refused(renew(1, "a"));
+        assert!(cluster.state.drills().history.runs.is_empty());
+    }
+
+    #[test]
+    fn a_renewal_prevents_a_pending_expiry_and_a_revocation_fences_the_drill() {
+        let mut cluster = leased();
+        let expiry = revoke(Some(cluster.state.revision()));
+        cluster.done(renew(2, "b"));
+        cluster.done(renew(1, "a"));
+        cluster.refused(expiry);
+        let revision = cluster.state.revision() - 1;
+        cluster.done(revoke(Some(revision)));
+        for late in [renew(3, "a"), acquire("one"), acquire("two"), revoke(None)] {
+            assert_eq!(cluster.refused(late), Refusal::StaleOperation);
+        }
+        cluster.refused(command(DrillCommand::Release { id: "one".to_owned() }));
+        let amend = command(DrillCommand::Amend {
+            id: "one".to_owned(),
+            revision,
+            claims: Claims::default(),
+            remarks: vec!["Note.".to_owned()],
+            is_deleting: true,
+        });
+        cluster.done(amend.clone());
+        cluster.refused(amend);
+        cluster.done(command(DrillCommand::Finish { id: "one".to_owned(), abandoned: None }));
+        let run = cluster.state.drills().history.run("one").unwrap();
+        assert_eq!((run.verdict.as_str(), run.region.as_deref()), ("undone", Some("b")));
+        assert_eq!(run.reason.as_deref(), Some("It expired. Note."));
+        cluster.done(acquire("two"));
+    }
+
+    #[test]
+    fn a_revocation_keeps_the_run_that_the_drill_has_recorded() {
+        let mut cluster = leased();
+        let run = Run { id: "one".to_owned(), verdict: "passed".to_owned(), ..Run::default() };
+        cluster.done(command(DrillCommand::Record(run.clone())));
+        cluster.done(revoke(None));
+        assert_eq!(cluster.state.drills().history.run("one"), Some(&run));
+    }
+
+    #[test]
+    fn the_state_and_the_commands_match_their_sample() {
+        let text = include_str!("../../samples/drills-1.json");
+        let sample: (Drills, Vec<DrillCommand>) = serde_json::from_str(text).unwrap();
+        let written = serde_json::to_value(&sample).unwrap();
+        assert_eq!(written, serde_json::from_str::<Value>(text).unwrap());
+    }
+}

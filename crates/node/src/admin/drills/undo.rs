@@ -1,0 +1,282 @@
+//! On the leader of the global group, revokes the lease of a silent drill and undoes its changes to regions.
+//!
+//! # Invariants
+//!
+//! - Only time in which this leader has had a majority counts towards an expiry, because the drill's own fault can keep
+//!   it from renewing. Neither a wall clock nor a pause of this process counts.
+//! - The outcomes of a step are claimed in the lease before it is taken, so any later leader can continue.
+//! - A region that the claims do not explain is left alone (`meridian_admin::drill_claims`).
+//!
+//! Tested below and by `cluster_tests/regions/drills.rs`.
+
+use super::history::{REASON_CHARACTERS_MAX, shortened};
+use super::{propose, revocation};
+use crate::admin::table_routes;
+use crate::node::Node;
+use meridian_admin::backend::AdminError;
+use meridian_admin::drill_claims::{self, ChangedByOthers, RegionChange};
+use meridian_admin::types::{RegionState, RegionSummary, ShareReadsRequest};
+use meridian_control::drills::lease::{Claims, Lease, belongs_to};
+use meridian_control::global::operations::Kind;
+use meridian_control::global::{DrillCommand, GlobalState, RegionStatus};
+use meridian_replica::errors::unavailable;
+use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A leader that needs longer to confirm its majority counts as having none.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the undo waits, so that it sees the effects of the drill's last requests.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// How long one leader tries. A region that stays down for longer has an outage of its own.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// For how long a leader has seen a value unchanged, with a majority at every check.
+#[derive(Default)]
+struct Silence {
+    seen: Option<u64>,
+    length: Duration,
+}
+
+impl Silence {
+    /// `revision` is `None` without a confirmed majority.
+    fn observe(&mut self, revision: Option<u64>) -> Duration {
+        let continues = revision.is_some() && revision == self.seen;
+        self.length = if continues { self.length + INTERVAL } else { Duration::ZERO };
+        self.seen = revision;
+        self.length
+    }
+}
+
+/// Runs until the node stops.
+pub(crate) async fn run(node: Arc<Node>, report: Arc<Report>) {
+    let mut states = node.control.watch_global();
+    let mut silence = Silence::default();
+    // The drill that this node has been undoing as the leader, and since when.
+    let mut undoing: Option<(String, rt::Instant)> = None;
+    loop {
+        if node.control.global_state().drills().lease.is_none() {
+            report.works(true);
+            drop(states.wait_for(|state| state.drills().lease.is_some()).await);
+        }
+        rt::sleep(INTERVAL).await;
+        let group = node.hosting.global();
+        let group = group.filter(|group| group.leading().is_some() && !report.is_suspended());
+        if group.is_none() {
+            undoing = None;
+            report.works(true);
+        }
+        let confirmed = rt::timeout(CONFIRM_TIMEOUT, node.confirmed(group)).await;
+        let lease = node.control.global_state().drills().lease.clone();
+        let lease = lease.filter(|_| matches!(confirmed, Ok(Ok(true))));
+        let silent = silence.observe(lease.as_ref().map(|lease| lease.revision));
+        let Some(lease) = lease else { continue };
+        let id = &lease.terms.id;
+        if lease.undo.is_none() {
+            if silent >= Duration::from_millis(lease.terms.duration_ms) {
+                report.outcome(expire(&node, &lease).await);
+            }
+            continue;
+        }
+        undoing.take_if(|(known, _)| known != id);
+        let elapsed = undoing.get_or_insert_with(|| (id.clone(), rt::now())).1.elapsed();
+        if elapsed >= UNDO_TIMEOUT {
+            tracing::error!(
+                drill = id,
+                remains = remains(&lease),
+                "cannot undo a drill; giving up"
+            );
+            let command = abandonment(&lease, "The cluster gave up after an hour");
+            report.outcome(propose(&node, vec![command]).await.map(drop));
+        } else if elapsed >= SETTLE_TIME {
+            report.outcome(step(&node, &lease).await);
+        }
+    }
+}
+
+async fn expire(node: &Node, lease: &Lease) -> Result<(), AdminError> {
+    let cause = "The drill stopped renewing its lease, so the cluster undid it.";
+    let command = revocation(node, &lease.terms.id, Some(lease.revision), cause);
+    if propose(node, vec![command]).await? {
+        tracing::warn!(drill = lease.terms.id, "the lease of a drill has expired; undoing it");
+    }
+    Ok(())
+}
+
+/// What the undo has not done yet.
+pub(crate) fn remains(lease: &Lease) -> String {
+    let mut parts = Vec::new();
+    for region in lease.claims.disrupted() {
+        parts.push(format!("return {region} to service"));
+        if lease.claims.write_regions.values().any(|original| *original == region) {
+            parts.push(format!("move its tables back to {region}"));
+        }
+    }
+    parts.push(format!("delete the tables {}*", lease.terms.id));
+    parts.join(", ")
+}
+
+/// The command that ends an undo early.
+pub(crate) fn abandonment(lease: &Lease, cause: &str) -> DrillCommand {
+    let abandoned = Some(format!("{cause}. It remains to {}.", remains(lease)));
+    DrillCommand::Finish { id: lease.terms.id.clone(), abandoned }
+}
+
+/// Takes the next step for each region, or else for the tables.
+async fn step(node: &Node, lease: &Lease) -> Result<(), AdminError> {
+    let (id, global) = (&lease.terms.id, node.control.global_state());
+    // The outcome of a move decides which tables are moved back.
+    if global.operations().iter().any(|it| it.is_running() && it.work.kind() == Kind::Move) {
+        return Ok(());
+    }
+    let regions = lease.claims.disrupted();
+    if !regions.is_empty() {
+        let mut result = Ok(());
+        for region in regions {
+            result = result.and(restore(node, id, &region).await);
+        }
+        return result;
+    }
+    let Some(undo) = lease.undo.as_ref().filter(|undo| undo.is_deleting) else {
+        clear_routes(node, &global, id).await;
+        return amend(node, lease, Claims::default(), Vec::new(), true).await;
+    };
+    let is_done = global.regions().iter().all(|(name, region)| {
+        let has_nodes = global.nodes_of(name).next().is_some();
+        undo.cleaned.contains(name) || region.status == RegionStatus::Lost || !has_nodes
+    });
+    let finish = DrillCommand::Finish { id: id.clone(), abandoned: None };
+    if is_done && propose(node, vec![finish]).await? {
+        tracing::info!(drill = id, "a drill is undone");
+    }
+    Ok(())
+}
+
+async fn amend(
+    node: &Node,
+    lease: &Lease,
+    claims: Claims,
+    remarks: Vec<String>,
+    is_deleting: bool,
+) -> Result<(), AdminError> {
+    let (id, revision) = (lease.terms.id.clone(), lease.revision);
+    let remarks = remarks.into_iter().map(|text| shortened(text, REASON_CHARACTERS_MAX)).collect();
+    let command = DrillCommand::Amend { id, revision, claims, remarks, is_deleting };
+    let is_applied = propose(node, vec![command]).await?;
+    if is_applied {
+        Ok(())
+    } else {
+        Err(unavailable("another node has continued or ended the undo"))
+    }
+}
+
+fn revoked(global: &GlobalState, id: &str) -> Option<Lease> {
+    global.drills().lease.clone().filter(|lease| lease.terms.id == id)
+}
+
+fn summaries(global: &GlobalState) -> Vec<RegionSummary> {
+    let regions = global.regions().iter().map(|(name, region)| RegionSummary {
+        name: name.clone(),
+        state: RegionState::from(&region.status),
+        epoch: region.epoch,
+    });
+    regions.collect()
+}
+
+/// Returns a region to service, or moves its tables back once it is.
+async fn restore(node: &Node, id: &str, name: &str) -> Result<(), AdminError> {
+    let global = node.control.global_state();
+    let Some(lease) = revoked(&global, id) else { return Ok(()) };
+    let (regions, routes) = (summaries(&global), table_routes::list(&global));
+    let mut claims = Claims::clone(&lease.claims);
+    drill_claims::note_moves(&mut claims, &regions, &routes);
+    let mut claim = claims.regions.get(name).cloned().unwrap_or_default();
+    let mut remarks = Vec::new();
+    match regions.iter().find(|region| region.name == name && regions.len() > 1) {
+        None => {}
+        Some(region)
+            if !drill_claims::explains(&claim, region, node.options.auto_fail_ms.is_some()) =>
+        {
+            let tables = drill_claims::unrestored_write_regions(&claims, name);
+            remarks.push(format!("Region {}.", ChangedByOthers(region.clone())));
+            remarks.extend(tables.map(|text| format!("Some {text}.")));
+        }
+        Some(region)
+            if region.state != RegionState::Active
+                || claim.had_outage
+                || node.notices.is_abandoned(name) =>
+        {
+            // Claiming a failback's outcomes while it cannot begin would also claim what an operator does meanwhile.
+            if region.state != RegionState::Draining && !node.region_answers(name) {
+                return Err(unavailable(format!("no node of {name} responds")));
+            }
+            claim.expected = drill_claims::outcomes(region, RegionChange::Failback);
+            claims.regions.insert(name.to_owned(), claim);
+            if claims != *lease.claims {
+                amend(node, &lease, claims, Vec::new(), false).await?;
+            }
+            return fail_back(node, id, region).await;
+        }
+        Some(_) => {
+            let tables = drill_claims::moved_from(&claims, name, &routes);
+            if !tables.is_empty() {
+                node.replication.move_tables(tables, Some(name.to_owned())).await?;
+            }
+        }
+    }
+    claims.release(name);
+    amend(node, &lease, claims, remarks, false).await
+}
+
+/// Aborts the evacuation of a region or fails it back, and narrows the claim to the outcome.
+async fn fail_back(node: &Node, id: &str, region: &RegionSummary) -> Result<(), AdminError> {
+    let (name, mut remarks) = (&region.name, Vec::new());
+    let (epoch, state) = if region.state == RegionState::Draining {
+        let done = node.replication.abort_evacuation(name).await?;
+        (done.epoch, done.state)
+    } else {
+        let done = node.replication.fail_back(name, false).await?;
+        let stranded = done.stranded.iter().filter(|write| !belongs_to(&write.table, id)).count();
+        if stranded > 0 && !done.unchanged {
+            remarks.push(format!(
+                "Application tables had {stranded} stranded writes, which `meridian admin region failback {name}` \
+                 lists until the region next leaves service."
+            ));
+        }
+        (done.epoch, done.state)
+    };
+    let Some(lease) = revoked(&node.control.global_state(), id) else { return Ok(()) };
+    let mut claims = Claims::clone(&lease.claims);
+    let claim = claims.regions.entry(name.clone()).or_default();
+    (claim.expected, claim.had_outage) = (vec![(epoch, state.to_string())], false);
+    amend(node, &lease, claims, remarks, false).await
+}
+
+/// The deletion of a table reports the error if a remaining route prevents it.
+async fn clear_routes(node: &Node, global: &GlobalState, id: &str) {
+    let mut tables = Vec::from_iter(table_routes::list(global).into_iter().map(|it| it.table));
+    tables.retain(|table| belongs_to(table, id));
+    if tables.is_empty() {
+        return;
+    }
+    let request = ShareReadsRequest { tables: tables.clone(), read_share: None };
+    let unshared = table_routes::share_reads(node, request).await.map(drop);
+    if let Err(error) = unshared.and(node.replication.move_tables(tables, None).await) {
+        tracing::debug!(drill = id, %error, "cannot remove the routes of a drill's tables");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_and_a_lost_majority_restart_the_expiry() {
+        let mut silence = Silence::default();
+        let checks = [Some(1), Some(1), Some(1), None, None, Some(1), Some(1), Some(2), Some(2)];
+        let expected = [0u32, 1, 2, 0, 0, 0, 1, 0, 1].map(|count| INTERVAL * count);
+        assert_eq!(checks.map(|revision| silence.observe(revision)), expected);
+    }
+}
