@@ -28,6 +28,7 @@ mod run;
 mod safety;
 mod scenario;
 mod trials;
+mod unattended;
 mod vault_recovery;
 pub mod verify;
 pub mod workload;

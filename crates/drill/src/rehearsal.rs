@@ -178,6 +178,7 @@ async fn only_presets_fall_back_to_faults_without_a_deadline() {
     assert!(page.contains("the blackhole fault has no deadline"), "{page}");
     assert!(page.contains("unavailable while home is down: orders"), "{page}");
     for (line, refusal) in [
+        ("run @/hole.toml --unattended", "--unattended needs feature level 4"),
         ("run @/hole.toml", "set allow_faults = true"),
         ("region-loss --start-node true", "process on this host"),
         ("region-loss --fault blackhole --lose away", "which no step disrupts"),

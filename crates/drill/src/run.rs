@@ -34,6 +34,7 @@ use crate::safety::{cleanup, preflight};
 use crate::scenario::{Scenario, Workload, chaos, file, presets};
 use crate::trials::stage::{POOL_KEYS, Stage};
 use crate::trials::{node_loss, region_trial, transactions, user_workload};
+use crate::unattended::{self, Impact};
 use crate::vault_recovery;
 use crate::workload::load::Writers;
 use crate::workload::record::Clock;
@@ -104,6 +105,10 @@ async fn perform(
         !(common.consistency.is_strong() && scenario.workload == Workload::Transactions),
         "strong tables do not support transactions; use --consistency eventual or bounded"
     );
+    anyhow::ensure!(
+        shell.cluster.is_some() || !common.schedule.unattended,
+        "--unattended needs --cluster FILE; drills ignore MERIDIAN_CLUSTER"
+    );
     // Clients measure true time, and an RPO limit applies to the clocks of the nodes.
     if common.consistency.is_strong() || scenario.chaos.is_none() && !scenario.has_clock_fault() {
         let stated = scenario.objectives.rpo_max.into_iter();
@@ -163,10 +168,16 @@ async fn perform(
             fault_count: Cell::new(0),
         };
         announce(&stage, shell, report).await?;
-        trials(&mut stage, &mut command, report).await
+        tokio::select! {
+            ended = Box::pin(trials(&mut stage, &mut command, report)) => ended,
+            halt = unattended::watch(session), if common.schedule.unattended => Err(halt.into()),
+        }
     };
     let limits = (&common.access, common.limits.abort_unless.as_deref(), common.report.as_path());
-    Session::run((shell.cluster.as_deref(), &shape), limits, &progress, report, drill).await?;
+    let ground = (shell.cluster.as_deref(), &shape);
+    let recorder =
+        Session::run_with(&common.schedule, ground, limits, &progress, report, drill).await?;
+    recorder.record(report).await;
     // A trial that was cancelled has terminated its workload, but has not waited for it.
     command.ended().await.map(drop)
 }
@@ -208,6 +219,11 @@ fn regions(
 /// Checks the scenario against the cluster, shows what it will do, and asks for confirmation where that is due.
 async fn announce(stage: &Stage, shell: &Shell, report: &mut Report) -> anyhow::Result<()> {
     report.settings = settings(stage);
+    let impact = Impact::of(stage).context("the drill changed nothing")?;
+    impact.record(&stage.operator)?;
+    if stage.common.schedule.unattended {
+        impact.admit(stage).await?;
+    }
     let plan = plan::check(stage).await.context("the drill changed nothing")?;
     if !stage.scenario.is_preset {
         stage.progress.say(&format!(
@@ -219,7 +235,8 @@ async fn announce(stage: &Stage, shell: &Shell, report: &mut Report) -> anyhow::
     for warning in plan.warnings {
         warn(report, &stage.progress, warning);
     }
-    if shell.cluster.is_some() && !stage.scenario.is_preset && !stage.common.yes {
+    let is_confirmed = stage.common.yes || stage.common.schedule.unattended;
+    if shell.cluster.is_some() && !stage.scenario.is_preset && !is_confirmed {
         plan::confirm(stage).await?;
     }
     Ok(())

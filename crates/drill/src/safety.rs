@@ -2,12 +2,15 @@
 //!
 //! `preflight` checks the cluster before anything changes. `journal` records each change before it
 //! is made, and `operator` makes and undoes the changes to faults, regions and tables. `session` ends a drill on a
-//! signal or a stop condition, and `cleanup` undoes what a killed drill left.
+//! signal or a stop condition, and `cleanup` undoes what a killed drill left. `lease` keeps other drills away, and
+//! lets the cluster undo a drill that falls silent.
 
 pub mod cleanup;
 pub mod journal;
+mod lease;
 pub mod operator;
 pub mod preflight;
+pub mod recorder;
 mod regions;
 mod routes;
 pub mod session;

@@ -14,7 +14,7 @@ from typing import Any
 from support.drills.handle import Cluster
 from support.meridian import Failed
 
-EXIT_STATUS = {"passed": 0, "failed": 1, "objective_missed": 3, "interrupted": 130}
+EXIT_STATUS = {"passed": 0, "failed": 1, "objective_missed": 3, "skipped": 4, "interrupted": 130}
 # Shorter than the defaults, for tests that do not measure.
 SHORT = ["--rate", "50", "--window", "3s", "--warmup", "1s", "--warmup-jitter", "1s", "--cooldown", "1s"]
 TIMEOUT_S = 30 * 60

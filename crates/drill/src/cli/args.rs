@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::cli::consistency::ConsistencyArgs;
 use crate::cli::durations::span;
+use crate::cli::schedule::ScheduleArgs;
 use crate::report::Objectives;
 
 /// How results are printed on stdout.
@@ -277,6 +278,8 @@ pub struct Common {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub schedule: ScheduleArgs,
     /// Print each phase and event on stderr when it begins.
     #[arg(long)]
     pub verbose: bool,
@@ -400,6 +403,7 @@ mod tests {
             "drill run crash.toml --yes --rto-max 2s --abort-unless true --stop-node x --start-node y",
             "drill chaos --minutes 3 --seed 1",
             "drill cleanup --state-dir d",
+            "drill evacuate --unattended --allow-unavailable scratch-*,logs --lease 2m",
             "drill compare",
             "drill compare old new",
             "drill evacuate --workload ./test.sh --workload-wait 1m --update-rate 0",
@@ -423,6 +427,9 @@ mod tests {
             "drill compare a b c",
             "drill evacuate --workload=",
             "drill evacuate --workload-wait 1m",
+            "drill region-loss --unattended --stop-node x",
+            "drill evacuate --allow-unavailable logs",
+            "drill evacuate --lease 1s",
         ] {
             assert!(Program::try_parse_from(line.split(' ')).is_err(), "{line}");
         }

@@ -7,3 +7,4 @@ pub mod durations;
 pub(crate) mod interrupts;
 pub mod progress;
 pub mod quick_build;
+pub(crate) mod schedule;

@@ -139,6 +139,18 @@ impl Admin {
         self.0.send_within(call, timeout).await.map_err(|error| self.failure(&call.request, error))
     }
 
+    /// Returns `None` if the node's release lacks the route.
+    pub(super) async fn send_if_known<R: Body>(
+        &self,
+        call: &Call<R>,
+        timeout: Duration,
+    ) -> anyhow::Result<Option<R>> {
+        match self.0.send_within(call, timeout).await {
+            Err(CallError::Refused { status: 404, .. }) => Ok(None),
+            sent => sent.map(Some).map_err(|error| self.failure(&call.request, error)),
+        }
+    }
+
     fn failure(&self, call: &RawCall, error: CallError) -> anyhow::Error {
         let asked = format!("{} {}{}", call.method, self.0.url(), call.path);
         match error {

@@ -1,6 +1,7 @@
 //! Access to the cluster under test: its admin endpoints and its processes.
 
 pub mod admin;
+pub(crate) mod any_node;
 pub mod playground;
 pub mod process;
 #[cfg(test)]

@@ -147,10 +147,12 @@ impl<'a> Injection<'a> {
     pub async fn prepare(&mut self) -> anyhow::Result<()> {
         if self.disruption == Disruption::OldDisk {
             self.record().await?;
+            self.stage.operator.admit_fault().await?;
             self.hit().await?;
             self.old_disk = Some(OldDisk::copy(self.stage, self.nodes[0]).await?);
         }
-        self.record().await
+        self.record().await?;
+        self.stage.operator.admit_fault().await
     }
 
     async fn record(&mut self) -> anyhow::Result<()> {
@@ -263,7 +265,9 @@ fn choose(
     nodes: &[u64],
 ) -> anyhow::Result<(Method, Option<String>)> {
     let cluster = stage.cluster()?;
-    let is_local = nodes.iter().all(|node| stage.survey.local.contains(node));
+    // The cluster can end only the faults of its admin API that have a deadline.
+    let is_attended = !stage.common.schedule.unattended;
+    let is_local = is_attended && nodes.iter().all(|node| stage.survey.local.contains(node));
     let can_restart = stage.operator.access.start_node.is_some() || cluster.control.is_some();
     let kills = matches!(
         disruption,
@@ -278,6 +282,7 @@ fn choose(
         !stage.survey.local.contains(id) && cluster.node(**id).is_ok_and(|node| node.pid.is_some())
     });
     let why_no_signal = match foreign {
+        _ if !is_attended => "an unattended drill leaves processes and firewalls alone".to_owned(),
         _ if operator_key::get().is_some() => {
             "a drill with an access key sends no signals".to_owned()
         }
@@ -336,10 +341,13 @@ fn through_admin_api(
         FaultKind::Clock { .. } | FaultKind::FullDisk => cluster.control.is_some(),
         _ => false,
     };
-    let or_commands =
-        if kind == FaultKind::Crash { ", or give --stop-node and --start-node" } else { "" };
+    let or_commands = if kind == FaultKind::Crash && !stage.common.schedule.unattended {
+        ", or give --stop-node and --start-node"
+    } else {
+        ""
+    };
     ensure!(
-        stage.scenario.is_preset && has_untimed_route,
+        stage.scenario.is_preset && has_untimed_route && !stage.common.schedule.unattended,
         "node {refusing} does not accept faults: set allow_faults = true in its configuration and restart it{or_commands}"
     );
     let warning = format!(

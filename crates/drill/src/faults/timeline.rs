@@ -166,9 +166,12 @@ impl<'a> Timeline<'a> {
 
     /// Performs the steps of a trial. `turn` is that of [`crate::scenario::Scope::targets`].
     pub async fn play(&self, trial: u32, turn: usize) -> anyhow::Result<()> {
-        self.stage.operator.record_write_regions().await?;
         let variants = &self.stage.scenario.variants;
-        let (steps, start) = (&variants[usize::try_from(trial)? % variants.len()], Instant::now());
+        let steps = &variants[usize::try_from(trial)? % variants.len()];
+        let faults = steps.iter().filter(|step| matches!(step.action, Action::Fault { .. }));
+        let planned = faults.map(|step| self.stage.region_of(step));
+        self.stage.operator.begin_trial(planned.collect::<anyhow::Result<_>>()?).await?;
+        let start = Instant::now();
         let perform = async |step: &Step| {
             sleep_until(start + step.at).await;
             match &step.action {

@@ -140,7 +140,9 @@ pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
         perform(&site, seed, report).await
     };
     let limits = (&args.access, args.abort_unless.as_deref(), args.report.as_path());
-    Session::run((shell.cluster.as_deref(), &shape), limits, &progress, &mut report, drill).await?;
+    let ground = (shell.cluster.as_deref(), &shape);
+    let recorder = Session::run(ground, limits, &progress, &mut report, drill).await?;
+    recorder.record(&mut report).await;
     Ok(report)
 }
 

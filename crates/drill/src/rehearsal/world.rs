@@ -524,6 +524,9 @@ async fn answer(
     let mut response = Response::builder();
     let (status, answer) = match role {
         Role::Admin(_) if is_old && path.starts_with("/admin/faults") => (404, json!({})),
+        Role::Admin(_) if path.starts_with("/admin/drill") || path.starts_with("/admin/runs") => {
+            (404, json!({}))
+        }
         Role::Client(at) => serve_client(&world, at, operation, &body).await,
         Role::Admin(at) => (200, lock(&world).admin(at, &path, &body)),
         Role::RouterAdmin => {

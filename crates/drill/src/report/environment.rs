@@ -113,6 +113,13 @@ impl Environment {
         regions
     }
 
+    /// The releases that the nodes have reported.
+    pub(super) fn node_versions(&self) -> Option<String> {
+        let all: BTreeSet<&str> =
+            self.nodes.iter().filter_map(|it| it.version.as_deref()).collect();
+        (!all.is_empty()).then(|| Vec::from_iter(all).join(", "))
+    }
+
     /// The median round trip between regions: 0 with one region, absent if it was not measured.
     pub fn latency_ms(&self) -> Option<u64> {
         if self.regions().len() == 1 {

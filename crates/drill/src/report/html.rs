@@ -28,7 +28,7 @@ pub(super) fn page(report: &Report) -> String {
          <p class=\"note\">{description}</p><p class=\"note\">{date} · {conditions}</p>\n",
         label = verdict.label(),
         name = verdict.name(),
-        tone = ["good", "bad", "doubtful", "doubtful"][verdict as usize],
+        tone = ["good", "bad", "doubtful", "doubtful", "doubtful"][verdict as usize],
         statement = escape(&report.statement()),
         reasons = list(&report.reasons()),
         description = escape(&report.description),

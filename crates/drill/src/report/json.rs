@@ -25,6 +25,7 @@ impl Report {
             Ending::Error(error) => ("error", Some(error)),
             Ending::Aborted(why) => ("aborted", Some(why)),
             Ending::Interrupted => ("interrupted", None),
+            Ending::Skipped(why) => ("skipped", Some(why)),
         };
         let texts = |pairs: Vec<(String, String)>| -> Map<String, Value> {
             pairs.into_iter().map(|(name, text)| (name, text.into())).collect()

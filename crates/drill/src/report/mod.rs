@@ -19,6 +19,7 @@ pub(crate) mod history;
 mod html;
 mod json;
 mod junit;
+pub mod record;
 mod series;
 mod statement;
 #[cfg(test)]

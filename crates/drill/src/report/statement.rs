@@ -26,6 +26,7 @@ impl Report {
             Ending::Error(_) => Some("ended with an error"),
             Ending::Aborted(_) => Some("was aborted by its stop condition"),
             Ending::Interrupted => Some("was interrupted"),
+            Ending::Skipped(_) => return "The drill was skipped, and changed nothing.".to_owned(),
         };
         let mut sentences = Vec::new();
         if trials == 0 {

@@ -98,6 +98,7 @@ fn every_format_carries_the_same_verdict() {
         (Report { ending: Ending::Error("trial 2: \u{1b}<".into()), ..good() }, "failed", 1),
         (Report { ending: Ending::Aborted("false".into()), ..good() }, "failed", 1),
         (Report { ending: Ending::Interrupted, ..good() }, "interrupted", 130),
+        (Report { ending: Ending::Skipped("busy".into()), ..report(vec![]) }, "skipped", 4),
     ];
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("new");

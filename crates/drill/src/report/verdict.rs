@@ -24,6 +24,8 @@ pub enum Ending {
     Aborted(String),
     /// By SIGINT or SIGTERM.
     Interrupted,
+    /// An unattended drill has found a reason not to begin.
+    Skipped(String),
 }
 
 /// Stated limits, each held against the worst trial.
@@ -49,6 +51,7 @@ pub enum Verdict {
     Failed,
     ObjectiveMissed,
     Interrupted,
+    Skipped,
 }
 
 impl Verdict {
@@ -61,6 +64,7 @@ impl Verdict {
             Verdict::Passed => 0,
             Verdict::Failed => 1,
             Verdict::ObjectiveMissed => 3,
+            Verdict::Skipped => 4,
             Verdict::Interrupted => 130,
         }
     }
@@ -72,6 +76,7 @@ impl Verdict {
             Verdict::Failed => "failed",
             Verdict::ObjectiveMissed => "objective_missed",
             Verdict::Interrupted => "interrupted",
+            Verdict::Skipped => "skipped",
         }
     }
 
@@ -115,6 +120,8 @@ impl Report {
     pub fn verdict(&self) -> Verdict {
         if self.ending == Ending::Interrupted {
             Verdict::Interrupted
+        } else if matches!(self.ending, Ending::Skipped(_)) {
+            Verdict::Skipped
         } else if self.ending_problem().is_some()
             || self.trials.iter().any(|one| !one.problems().is_empty())
         {
@@ -134,6 +141,7 @@ impl Report {
             Ending::Error(error) => Some(format!("Error: {error}")),
             Ending::Aborted(why) => Some(format!("Stop condition: {why}")),
             Ending::Interrupted => Some("The run was interrupted.".to_owned()),
+            Ending::Skipped(why) => Some(format!("Skipped: {why}")),
         }
     }
 

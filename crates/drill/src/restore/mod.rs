@@ -88,8 +88,11 @@ pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
         perform(&mut site, &mut found).await
     };
     let limits = (&args.access, args.limits.abort_unless.as_deref(), args.report.as_path());
-    Session::run((shell.cluster.as_deref(), &shape), limits, &progress, &mut report, drill).await?;
-    Ok(Report { measures: measures(&found), trials: found.trials, ..report })
+    let ground = (shell.cluster.as_deref(), &shape);
+    let recorder = Session::run(ground, limits, &progress, &mut report, drill).await?;
+    let mut report = Report { measures: measures(&found), trials: found.trials, ..report };
+    recorder.record(&mut report).await;
+    Ok(report)
 }
 
 async fn perform(site: &mut Site, found: &mut Found) -> anyhow::Result<()> {

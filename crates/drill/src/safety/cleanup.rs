@@ -1,20 +1,33 @@
 //! `meridian drill cleanup`: undoes what killed drills left in a cluster.
+//!
+//! With the drill's journal, it takes over the lease and undoes the drill at once. Without it, nothing tells a killed
+//! drill from a running one but the expiry of the lease, so it waits for that and for the cluster's undo.
+//!
+//! Tested by `rehearsal.rs`, and by `test_killed_drill.py` and `test_unattended.py` in `tests/operations/drills`.
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use meridian_admin::types::{LeaseHolder, Run, RunVerdict};
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::journal::{self, Journal};
-use super::operator::{Access, Operator};
+use super::journal::{self, Journal, Undo};
+use super::lease;
+use super::operator::{Access, Operator, Remainder};
 use crate::cli::args::{AccessArgs, Output, Shell};
 use crate::cluster::admin;
 use meridian_client::operator_key;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Added to the wait for an expiry, for the election that can precede it.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
+
 /// The journals of killed drills of this cluster, and errors for the journals that cannot be read.
-pub async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {
+async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {
     let id = admin::any_status(cluster).await.ok().and_then(|status| status.cluster_id);
     let (mut journals, mut errors) = (Vec::new(), Vec::new());
     for journal in Journal::abandoned(directory) {
@@ -36,6 +49,81 @@ pub async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, 
     (journals, errors)
 }
 
+async fn undo_killed(access: &Access, journal: Journal, directory: &Path) -> Remainder {
+    let operator = Operator::new(access.clone(), journal, directory.join("failbacks"));
+    if let Err(error) = operator.keep_lease() {
+        return Remainder { errors: vec![format!("{error:#}")], ..Remainder::default() };
+    }
+    let mut remainder = operator.undo().await;
+    if let Some(lease) = operator.lease().filter(|lease| !lease.is_revoked()) {
+        let released = lease.release(!remainder.is_empty(), true).await;
+        remainder.warnings.extend(released.err().map(|error| format!("{error:#}")));
+    }
+    remainder
+}
+
+/// Undoes a killed drill that still has the lease, and deletes the journals of those that the cluster has undone.
+/// Returns warnings, and whether no journal remains.
+pub(super) async fn before_drill(
+    access: &Access,
+    cluster: &Cluster,
+    directory: &Path,
+) -> (Vec<String>, bool) {
+    let (mut warnings, mut is_settled) = (Vec::new(), true);
+    for journal in journals_of(cluster, directory).await.0 {
+        let changes = journal.changes();
+        let Some(terms) = &changes.lease else {
+            is_settled = false;
+            continue;
+        };
+        let holder = lease::current(cluster).await.ok().and_then(|current| current.holder);
+        if holder.is_some_and(|holder| holder.id == terms.id) {
+            warnings.push(format!("the killed drill {} had to be undone first", terms.id));
+            let remainder = undo_killed(access, journal, directory).await;
+            is_settled &= remainder.is_empty();
+            warnings.extend(remainder.warnings);
+            continue;
+        }
+        let run = lease::recorded_run(cluster, &terms.id).await.ok().flatten();
+        let have_ended = changes.faults.values().all(|undo| matches!(undo, Undo::StopFault { .. }));
+        if have_ended && run.is_some_and(|run| !run.is_undo_abandoned) {
+            journal.delete();
+        } else {
+            is_settled = false;
+        }
+    }
+    (warnings, is_settled)
+}
+
+/// Waits until the holder of the lease has renewed it, or has been undone. Returns its run in the latter case.
+async fn await_holder(cluster: &Cluster, first: &LeaseHolder) -> anyhow::Result<Option<Run>> {
+    let (id, duration) = (&first.id, Duration::from_millis(first.duration_ms));
+    eprintln!("{id} has the lease; waiting until it renews it or the cluster has undone it");
+    // Its faults may first have to expire, for the global group to regain its majority.
+    let deadline = Instant::now() + duration * 2 + EXPIRY_MARGIN;
+    loop {
+        if let Ok(current) = lease::current(cluster).await {
+            match current.holder.filter(|holder| holder.id == *id && !holder.is_undoing) {
+                Some(holder) if holder.revision > first.revision => {
+                    eprintln!(
+                        "{id} is running; `meridian admin operations cancel drill/{id}` ends it"
+                    );
+                    return Ok(None);
+                }
+                Some(_) => {}
+                None => break,
+            }
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "the lease of {id} is neither renewed nor expired; see `meridian admin status`"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    lease::end_faults(cluster, id).await?;
+    Ok(lease::await_undo(cluster, id).await?.filter(|run| run.verdict == RunVerdict::Undone))
+}
+
 pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let file = shell
         .cluster
@@ -44,7 +132,7 @@ pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let access = Access::new(file, &args);
     let directory = journal::directory(args.state_dir.as_deref());
     let (journals, mut errors) = journals_of(&access.cluster()?, &directory).await;
-    let (drills, mut warnings) = (journals.len(), Vec::new());
+    let (mut drills, mut warnings) = (journals.len(), Vec::new());
     for journal in journals {
         let changes = journal.changes();
         eprintln!(
@@ -52,10 +140,25 @@ pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
             changes.faults.len(),
             changes.tables.join(", ")
         );
-        let remainder =
-            Operator::new(access.clone(), journal, directory.join("failbacks")).undo().await;
+        let remainder = undo_killed(&access, journal, &directory).await;
         errors.extend(remainder.errors.into_iter().chain(remainder.tables));
         warnings.extend(remainder.warnings);
+    }
+    if errors.is_empty() {
+        let cluster = access.cluster()?;
+        match lease::current(&cluster).await.map(|current| current.holder) {
+            Ok(None) => {}
+            Ok(Some(holder)) => match await_holder(&cluster, &holder).await {
+                Ok(None) => {}
+                Ok(Some(run)) if run.is_undo_abandoned => errors.extend(run.reason),
+                Ok(Some(run)) => {
+                    drills += 1;
+                    warnings.extend(run.reason);
+                }
+                Err(error) => errors.push(format!("{error:#}")),
+            },
+            Err(error) => warnings.push(format!("cannot read the cluster's lease: {error:#}")),
+        }
     }
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     errors.iter().for_each(|error| eprintln!("error: {error}"));
@@ -68,7 +171,7 @@ pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
         }
         Output::Text if drills == 0 => {
             println!(
-                "nothing to clean up: {} has no journal of a killed drill of this cluster",
+                "nothing to clean up: neither the cluster nor {} has the journal of a killed drill",
                 directory.display()
             );
         }

@@ -5,24 +5,26 @@
 //! - A change is on disk before it is made, and is removed only after it has been undone.
 //! - A running drill holds a lock on its journal, so that `drill cleanup` never undoes a live drill.
 //! - A journal contains no secret and no command.
+//! - The cluster's copy (`lease`) has the claims, but neither faults nor tables.
 //!
 //! Tested below.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use meridian_admin::fault::FaultKind;
+use meridian_control::drills::lease::{Claims, ID_PREFIX, is_drill_id};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::cluster::process::Process;
 
 /// Version of the file's format.
 const FORMAT: u32 = 1;
-const NAME_PREFIX: &str = "drill-";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
@@ -33,19 +35,48 @@ pub struct Changes {
     pub tables: Vec<String>,
     /// By the id of the fault.
     pub faults: BTreeMap<String, Undo>,
-    pub regions: BTreeMap<String, RegionClaim>,
-    /// The write regions that the operator has chosen for application tables, by table.
+    #[serde(flatten)]
+    pub claims: Claims,
+    /// The regions that the faults of the present trial will hit.
     #[serde(default)]
-    pub write_regions: BTreeMap<String, String>,
-    /// Where those tables were last seen. The journals of 0.4.0 do not record this.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub seen_routes: BTreeMap<String, SeenRoute>,
+    pub planned: BTreeSet<String>,
+    /// Absent if the cluster keeps no leases.
+    pub lease: Option<LeaseTerms>,
+    /// Increases with every change of the journal.
+    #[serde(default)]
+    pub version: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenRoute {
-    pub write_region: String,
-    pub epoch: u64,
+pub struct LeaseTerms {
+    pub id: String,
+    pub duration_ms: u64,
+}
+
+impl Deref for Changes {
+    type Target = Claims;
+
+    fn deref(&self) -> &Claims {
+        &self.claims
+    }
+}
+
+impl DerefMut for Changes {
+    fn deref_mut(&mut self) -> &mut Claims {
+        &mut self.claims
+    }
+}
+
+impl Changes {
+    /// The claims for the cluster. They cover the planned faults, because one can take away the majority that would
+    /// have to record the next.
+    pub fn published(&self) -> Claims {
+        let mut claims = self.claims.clone();
+        for region in &self.planned {
+            claims.regions.entry(region.clone()).or_default().disrupted = true;
+        }
+        claims
+    }
 }
 
 /// How a fault is ended.
@@ -71,19 +102,8 @@ pub enum Undo {
     },
 }
 
-/// What a drill may have done to a region.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegionClaim {
-    /// The epochs and states that the region can have unless someone else has changed it.
-    pub expected: Vec<(u64, String)>,
-    /// A fault or an action of the drill can have made a router leave the region, or the cluster mark it Lost.
-    pub disrupted: bool,
-    /// The region stopped serving, so it needs a failback even if it is still recorded as Active.
-    pub had_outage: bool,
-}
-
 pub struct Journal {
-    changes: RefCell<Changes>,
+    changes: watch::Sender<Changes>,
     /// The file and its lock; absent for a playground that is deleted with the drill.
     file: Option<(PathBuf, File)>,
 }
@@ -108,8 +128,10 @@ impl Journal {
         name: &str,
         changes: Changes,
     ) -> anyhow::Result<Journal> {
-        let mut journal =
-            Journal { changes: RefCell::new(Changes { format: FORMAT, ..changes }), file: None };
+        let mut journal = Journal {
+            changes: watch::Sender::new(Changes { format: FORMAT, ..changes }),
+            file: None,
+        };
         if let Some(directory) = directory {
             let failed = || {
                 format!(
@@ -143,16 +165,26 @@ impl Journal {
         let Some(lock) = lock(path)? else { return Ok(None) };
         let changes: Changes = serde_json::from_slice(&fs::read(path)?)?;
         ensure!(changes.format == FORMAT, "a newer version of Meridian wrote it");
-        Ok(Some(Journal { changes: RefCell::new(changes), file: Some((path.to_owned(), lock)) }))
+        Ok(Some(Journal {
+            changes: watch::Sender::new(changes),
+            file: Some((path.to_owned(), lock)),
+        }))
     }
 
     pub fn changes(&self) -> Changes {
         self.changes.borrow().clone()
     }
 
+    pub fn subscribe(&self) -> watch::Receiver<Changes> {
+        self.changes.subscribe()
+    }
+
     /// Applies `edit`, and returns when the result is on disk.
     pub fn record(&self, edit: impl FnOnce(&mut Changes)) -> anyhow::Result<()> {
-        edit(&mut self.changes.borrow_mut());
+        self.changes.send_modify(|changes| {
+            edit(changes);
+            changes.version += 1;
+        });
         let Some((path, _)) = &self.file else { return Ok(()) };
         let write = || -> std::io::Result<()> {
             let temporary = path.with_extension("new");
@@ -177,15 +209,12 @@ impl Journal {
 
 /// A new name for a drill's table and journal.
 pub fn new_name() -> String {
-    format!("{NAME_PREFIX}{:016x}", rand::random::<u64>())
+    format!("{ID_PREFIX}{:016x}", rand::random::<u64>())
 }
 
 /// Whether a file is named as a journal. The directory may contain files of others.
 fn is_journal(path: &Path) -> bool {
-    let id = path
-        .file_name()
-        .and_then(|name| name.to_str()?.strip_prefix(NAME_PREFIX)?.strip_suffix(".json"));
-    id.is_some_and(|id| id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
+    path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")).is_some_and(is_drill_id)
 }
 
 /// Locks a journal; `None` if a running drill has it. The lock has its own file because the journal is replaced.
@@ -223,6 +252,13 @@ mod tests {
         assert_eq!(found.changes().tables, ["drill-1"]);
         found.delete();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_cluster_learns_of_a_fault_before_the_trial() {
+        let changes = Changes { planned: ["a".to_owned()].into(), ..Changes::default() };
+        assert!(changes.disrupted().is_empty());
+        assert_eq!(changes.published().disrupted(), ["a"]);
     }
 
     #[test]

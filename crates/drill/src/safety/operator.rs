@@ -4,22 +4,27 @@
 //!
 //! - Undoing is idempotent, and touches only the faults, regions and tables in the journal.
 //! - One change that cannot be undone does not keep the others from being undone.
+//! - Once its lease is revoked, a drill leaves the regions to the cluster.
 //!
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/drills/test_killed_drill.py`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use futures_util::future::join_all;
+use meridian_admin::calls::Call;
+use meridian_admin::drill_claims::{ChangedByOthers, unrestored_write_regions};
 use meridian_admin::fault::StopFault;
 use meridian_client::cluster_file::Cluster;
 use tokio::sync::RwLock;
 
 use super::journal::{Journal, Undo};
+use super::lease::{self, Lease};
 use crate::cli::args::AccessArgs;
 use crate::cluster::admin::{self, Admin};
 use crate::cluster::process::{self, Signal};
@@ -67,6 +72,9 @@ pub struct Operator {
     pub(super) notices: RefCell<BTreeSet<String>>,
     /// Held for reading by each running `--stop-node`.
     stopping: Arc<RwLock<()>>,
+    lease: RefCell<Option<Rc<Lease>>>,
+    /// A fault will hit a region that the cluster's journal may not cover yet.
+    pub(super) has_unplanned_fault: Cell<bool>,
 }
 
 /// What [`Operator::undo`] did not undo.
@@ -80,9 +88,83 @@ pub struct Remainder {
     pub warnings: Vec<String>,
 }
 
+impl Remainder {
+    pub fn is_empty(&self) -> bool {
+        self.errors.is_empty() && self.tables.is_empty()
+    }
+}
+
 impl Operator {
     pub fn new(access: Access, journal: Journal, output: PathBuf) -> Operator {
-        Operator { access, journal, output, notices: RefCell::default(), stopping: Arc::default() }
+        let (notices, stopping, lease, has_unplanned_fault) = Default::default();
+        Operator { access, journal, output, notices, stopping, lease, has_unplanned_fault }
+    }
+
+    /// Begins to renew the lease that the journal names, if any.
+    pub(super) fn keep_lease(&self) -> anyhow::Result<()> {
+        if let Some(terms) = self.journal.changes().lease {
+            let lease = Lease::keep(&self.access.cluster()?, terms, self.journal.subscribe())?;
+            self.lease.replace(Some(Rc::new(lease)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn lease(&self) -> Option<Rc<Lease>> {
+        self.lease.borrow().clone()
+    }
+
+    /// Returns when the cluster has the journal's claims, if it keeps them.
+    pub(super) async fn publish(&self) -> anyhow::Result<()> {
+        let Some(lease) = self.lease() else { return Ok(()) };
+        lease.publish().await
+    }
+
+    /// The form of a call that a node refuses once the lease is revoked.
+    pub(super) fn fenced<R>(&self, call: Call<R>) -> Call<R> {
+        match self.lease() {
+            Some(lease) => call.for_drill(lease.id()),
+            None => call,
+        }
+    }
+
+    /// Journals what the steps of a trial can change, so that no fault waits for the cluster or needs its majority.
+    /// `planned` has the regions that its faults will hit.
+    pub async fn begin_trial(&self, planned: BTreeSet<String>) -> anyhow::Result<()> {
+        self.record_write_regions().await?;
+        self.journal.record(|changes| changes.planned = planned)?;
+        retry(NODE_TIMEOUT, async || self.publish().await).await
+    }
+
+    /// Call it between journaling a fault and starting it. Fails if the lease may have expired, as after a pause of
+    /// this process.
+    pub async fn admit_fault(&self) -> anyhow::Result<()> {
+        let Some(lease) = self.lease() else { return Ok(()) };
+        if self.has_unplanned_fault.take() {
+            retry(NODE_TIMEOUT, async || lease.publish().await).await?;
+        }
+        lease.check().await
+    }
+
+    /// If the lease is revoked, waits for the cluster's undo, and returns what the cluster reports about it.
+    async fn defer_to_cluster(&self) -> anyhow::Result<Option<String>> {
+        let Some(lease) = self.lease() else { return Ok(None) };
+        // Without a majority this fails, and the undo learns of a revocation when it changes a region.
+        let _ = lease.renew().await;
+        if !lease.is_revoked() {
+            return Ok(None);
+        }
+        let run = lease::await_undo(&self.access.cluster()?, lease.id()).await?;
+        match run.filter(|run| !run.is_undo_abandoned) {
+            Some(run) => {
+                self.journal.record(|changes| changes.claims.regions.clear())?;
+                Ok(run.reason)
+            }
+            // The claims still protect the changes of others.
+            None => {
+                self.lease.take();
+                Ok(None)
+            }
+        }
     }
 
     /// Runs `--stop-node` for all nodes at once. The commands outlive a cancellation and Ctrl-C: a remote stop would
@@ -195,6 +277,14 @@ impl Operator {
                 .errors
                 .extend(ended.err().map(|error| format!("cannot end fault {id}: {error:#}")));
         }
+        match self.defer_to_cluster().await {
+            Ok(reason) => remainder.warnings.extend(reason),
+            Err(error) => {
+                remainder.errors.push(format!("{error:#}"));
+                return remainder;
+            }
+        }
+        let changes = self.journal.changes();
         for (region, _) in changes.regions.iter().filter(|(_, claim)| claim.disrupted) {
             let restore = async {
                 self.restore_region(region).await?;
@@ -202,14 +292,18 @@ impl Operator {
             };
             match restore.await {
                 Ok(()) => {}
-                Err(error) if error.is::<super::regions::ChangedByOthers>() => {
+                Err(error) if error.is::<ChangedByOthers>() => {
                     remainder.warnings.push(error.to_string());
-                    remainder.warnings.extend(self.unrestored_write_regions(region));
+                    let claims = self.journal.changes().claims;
+                    remainder.warnings.extend(unrestored_write_regions(&claims, region));
                 }
                 Err(error) => remainder.errors.push(format!("{error:#}")),
             }
         }
-        remainder.warnings.extend(self.abandoned_without_cause().await);
+        // Without claims, the drill has not begun, or the cluster has undone it.
+        if !changes.regions.is_empty() {
+            remainder.warnings.extend(self.abandoned_without_cause().await);
+        }
         remainder.warnings.extend(self.notices.take());
         for name in &changes.tables {
             let deleted = self.delete_table(name).await;
@@ -217,13 +311,13 @@ impl Operator {
                 deleted.err().map(|error| format!("cannot delete table {name}: {error:#}")),
             );
         }
-        if remainder.errors.is_empty() && remainder.tables.is_empty() {
+        if remainder.is_empty() {
             self.journal.delete();
         }
         remainder
     }
 
-    /// Records a table that is about to be created.
+    /// Records a table that is about to be created. The cluster knows it by its name, which begins with the drill's.
     pub fn record_table(&self, name: &str) -> anyhow::Result<()> {
         self.journal.record(|changes| changes.tables.push(name.to_owned()))
     }

@@ -1,21 +1,20 @@
 //! A drill's changes to the states of regions.
 //!
-//! Each change of state raises a region's epoch by one. Before it acts, the drill records the epochs and states that
-//! its action can lead to. Any other combination is someone else's change, and the drill no longer touches the
-//! region.
+//! `meridian_admin::drill_claims` decides which states are the drill's own. It leaves a region in any other alone.
 //!
-//! Tested below and by `rehearsal.rs`.
+//! Tested by `rehearsal.rs`.
 
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use meridian_admin::drill_claims::{ChangedByOthers, RegionChange, explains, outcomes};
 use meridian_admin::types::{
     EvacuateRequest, FailRequest, Failback, FailbackRequest, RegionState, RegionSummary,
 };
 use meridian_admin::{Body, calls};
+use meridian_control::drills::lease::RegionClaim;
 
-use super::journal::RegionClaim;
+use super::lease::Revoked;
 use super::operator::Operator;
 use crate::cluster::admin::{self, StrandedWrite};
 use crate::scenario::Operation;
@@ -27,65 +26,15 @@ const FAILBACK_TIMEOUT: Duration = Duration::from_secs(120);
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(10);
 const FAILBACK_BACKOFF: Duration = Duration::from_millis(500);
 
-/// A region is in a state that the drill did not cause.
-#[derive(Debug)]
-pub(super) struct ChangedByOthers(RegionSummary);
-
-impl fmt::Display for ChangedByOthers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RegionSummary { name, state, epoch } = &self.0;
-        write!(
-            f,
-            "{name} was changed by someone else during the drill and is left alone: it is {state} at epoch {epoch}"
-        )?;
-        if *state != RegionState::Active {
-            write!(f, "; `meridian admin region failback {name}` returns it to service")?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for ChangedByOthers {}
-
-impl RegionClaim {
-    /// With `auto_fail`, the cluster itself marks a region Lost that the drill has disrupted.
-    fn explains(&self, region: &RegionSummary, auto_fail: bool) -> bool {
-        self.expected.iter().any(|(epoch, state)| {
-            let auto_failed =
-                auto_fail && self.disrupted && state != "Lost" && region.state == RegionState::Lost;
-            (*epoch == region.epoch && *state == region.state.as_str())
-                || (auto_failed && epoch + 1 == region.epoch)
-        })
-    }
-}
-
-/// The epochs and states through which an operation can take a region, beginning with the present one.
-fn outcomes(region: &RegionSummary, operation: Operation) -> Vec<(u64, String)> {
-    let next: &[(u64, &str)] = match (operation, region.state.as_str()) {
-        // From feature level 3 on, an abort advances the epoch of the Draining region first.
-        (Operation::Evacuate, "Active") => {
-            &[(1, "Draining"), (2, "Evacuated"), (2, "Active"), (2, "Draining"), (3, "Active")]
-        }
-        (Operation::Evacuate | Operation::Failback, "Draining") => {
-            &[(1, "Evacuated"), (1, "Active"), (1, "Draining"), (2, "Active")]
-        }
-        (Operation::Evacuate, _) | (Operation::Fail, "Lost") => &[],
-        (Operation::Fail, _) => &[(1, "Lost")],
-        // From feature level 3 on, the region stays Active.
-        (Operation::Failback, "Active") => {
-            &[(1, "Active"), (1, "Lost"), (2, "Recovering"), (3, "Active")]
-        }
-        (Operation::Failback, "Recovering") => &[(1, "Active")],
-        (Operation::Failback, _) => &[(1, "Recovering"), (2, "Active")],
-    };
-    let all = std::iter::once((0, region.state.as_str())).chain(next.iter().copied());
-    all.map(|(steps, state)| (region.epoch + steps, state.to_owned())).collect()
-}
-
 impl Operator {
     /// Records that a fault is about to hit a region.
     pub fn record_disruption(&self, region: &str) -> anyhow::Result<()> {
-        self.edit_claim(region, |claim| claim.disrupted = true)
+        self.journal.record(|changes| {
+            changes.claims.regions.entry(region.to_owned()).or_default().disrupted = true;
+            if changes.planned.insert(region.to_owned()) {
+                self.has_unplanned_fault.set(true);
+            }
+        })
     }
 
     /// Records that a region was seen to stop serving. Not in advance: a failback takes a healthy region out of service.
@@ -103,8 +52,8 @@ impl Operator {
         self.record_moves(&regions)?;
         let region = regions.regions.into_iter().find(|region| region.name == name);
         let region = region.with_context(|| format!("the cluster has no region {name}"))?;
-        let claim = self.journal.changes().regions.remove(name).unwrap_or_default();
-        if !claim.explains(&region, regions.auto_fail) {
+        let claim = self.journal.changes().claims.regions.remove(name).unwrap_or_default();
+        if !explains(&claim, &region, regions.auto_fail) {
             return Err(ChangedByOthers(region).into());
         }
         Ok((region, claim))
@@ -120,14 +69,20 @@ impl Operator {
         let cluster = self.access.cluster()?;
         let (region, _) = self.own_state(name).await?;
         let node = admin::ready_node_outside(&cluster, name).await?;
+        let change = match operation {
+            Operation::Evacuate => RegionChange::Evacuate,
+            Operation::Fail => RegionChange::Fail,
+            Operation::Failback => RegionChange::Failback,
+        };
         self.edit_claim(name, |claim| {
-            claim.expected = outcomes(&region, operation);
+            claim.expected = outcomes(&region, change);
             claim.disrupted = true;
         })?;
+        self.publish().await?;
         match operation {
             Operation::Evacuate => {
-                let done =
-                    node.send(&calls::evacuate_region(name, &EvacuateRequest::default())).await?;
+                let call = calls::evacuate_region(name, &EvacuateRequest::default());
+                let done = node.send(&self.fenced(call)).await?;
                 self.confirm(name, done.epoch, &done.state)?;
             }
             Operation::Fail => {
@@ -136,16 +91,16 @@ impl Operator {
                     override_epoch: Some(region.epoch),
                     without_majority: false,
                 };
-                let done = node.send(&calls::fail_region(name, &request)).await?;
+                let done = node.send(&self.fenced(calls::fail_region(name, &request))).await?;
                 self.confirm(name, done.epoch, &done.state)?;
             }
             Operation::Failback if region.state == RegionState::Draining => {
                 let request = EvacuateRequest { abort: true, ..EvacuateRequest::default() };
-                node.send(&calls::evacuate_region(name, &request)).await?;
+                node.send(&self.fenced(calls::evacuate_region(name, &request))).await?;
             }
             Operation::Failback => {
-                let done =
-                    node.send(&calls::fail_back_region(name, &FailbackRequest::default())).await?;
+                let call = calls::fail_back_region(name, &FailbackRequest::default());
+                let done = node.send(&self.fenced(call)).await?;
                 self.confirm(name, done.epoch, &done.state)?;
                 // The writes of an earlier failback do not belong to this outage.
                 let done = if done.unchanged { Failback::default() } else { done };
@@ -191,7 +146,7 @@ impl Operator {
                 self.edit_claim(name, |claim| claim.disrupted = false)?;
             }
         }
-        Ok(())
+        self.journal.record(|changes| changes.planned.clear())
     }
 
     /// Narrows the claim to the outcome that the response names.
@@ -222,7 +177,7 @@ impl Operator {
         let status =
             async { admin::router(&self.access.cluster().ok()?).ok()??.router_status().await.ok() };
         let (abandoned, claims) =
-            (status.await.map(|status| status.abandoned), self.journal.changes().regions);
+            (status.await.map(|status| status.abandoned), self.journal.changes().claims.regions);
         let others = abandoned
             .into_iter()
             .flatten()
@@ -246,45 +201,14 @@ impl Operator {
         loop {
             match attempt().await {
                 Ok(stranded) => return Ok(stranded),
-                Err(error) if error.is::<ChangedByOthers>() => return Err(error),
+                Err(error) if error.is::<ChangedByOthers>() || error.is::<Revoked>() => {
+                    return Err(error);
+                }
                 Err(error) if tokio::time::Instant::now() >= deadline => {
                     return Err(error.context(format!("cannot fail back {name}")));
                 }
                 Err(_) => tokio::time::sleep(FAILBACK_BACKOFF).await,
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn view(state: &str, epoch: u64) -> RegionSummary {
-        RegionSummary { name: "r".into(), state: state.to_owned().into(), epoch }
-    }
-
-    #[test]
-    fn only_the_outcomes_of_the_drills_own_action_are_claimed() {
-        let expected = outcomes(&view("Active", 4), Operation::Evacuate);
-        let claim = RegionClaim { expected, disrupted: true, had_outage: false };
-        for (state, epoch) in [("Active", 4), ("Draining", 5), ("Evacuated", 6), ("Active", 6)] {
-            assert!(claim.explains(&view(state, epoch), false), "{state} {epoch}");
-        }
-        // Marked Lost by an operator; failed back and evacuated again by an operator.
-        assert!(!claim.explains(&view("Lost", 7), false));
-        assert!(!claim.explains(&view("Evacuated", 10), true));
-    }
-
-    #[test]
-    fn a_lost_region_is_claimed_only_if_the_cluster_marks_disrupted_regions_itself() {
-        let claim = |disrupted| RegionClaim {
-            expected: vec![(1, "Active".into())],
-            disrupted,
-            had_outage: false,
-        };
-        assert!(claim(true).explains(&view("Lost", 2), true));
-        assert!(!claim(true).explains(&view("Lost", 2), false));
-        assert!(!claim(false).explains(&view("Lost", 2), true));
     }
 }

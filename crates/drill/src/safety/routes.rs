@@ -1,12 +1,8 @@
 //! A drill's changes to the write regions and read shares of tables.
 //!
 //! An evacuation or a failover moves the tables whose write region it takes out of service, and a failback does not
-//! move them back. The drill therefore journals their write regions and restores them itself.
-//!
-//! # Invariants
-//!
-//! - An application table is moved only to its journaled write region, and only if the drill disrupted that region.
-//! - A table that leaves a region in service was moved by the operator, whose choice replaces the journaled one.
+//! move them back. The drill therefore journals their write regions and restores them itself, by the rules of
+//! `meridian_admin::drill_claims`.
 //!
 //! Tested below, and by `tests/operations/drills/test_scenarios.py`.
 
@@ -14,9 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use meridian_admin::calls;
-use meridian_admin::types::{MoveRequest, ReadShare, RegionState, ShareReadsRequest, TableRoute};
+use meridian_admin::drill_claims::{moved_from, note_moves};
+use meridian_admin::types::{MoveRequest, ReadShare, ShareReadsRequest, TableRoute};
+use meridian_control::drills::lease::{Claims, SeenRoute};
 
-use super::journal::{Changes, SeenRoute};
+use super::journal::Changes;
 use super::operator::Operator;
 use crate::cluster::admin::{self, RegionsView};
 use crate::scenario::Routing;
@@ -30,52 +28,16 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 impl Changes {
     /// Keeps the entries of the regions that have not been restored yet, and replaces the others.
     fn note_write_regions(&mut self, routes: Vec<TableRoute>) {
-        self.write_regions
-            .retain(|_, region| self.regions.get(region).is_some_and(|claim| claim.disrupted));
-        self.seen_routes.retain(|table, _| self.write_regions.contains_key(table));
+        let Claims { regions, write_regions, seen_routes, .. } = &mut self.claims;
+        write_regions.retain(|_, region| regions.get(region).is_some_and(|claim| claim.disrupted));
+        seen_routes.retain(|table, _| write_regions.contains_key(table));
         for route in routes.into_iter().filter(|route| !self.tables.contains(&route.table)) {
             if let Some(write_region) = route.write_region {
-                self.write_regions.entry(route.table.clone()).or_insert(write_region.clone());
+                write_regions.entry(route.table.clone()).or_insert(write_region.clone());
                 let seen = SeenRoute { write_region, epoch: route.epoch };
-                self.seen_routes.entry(route.table).or_insert(seen);
+                seen_routes.entry(route.table).or_insert(seen);
             }
         }
-    }
-
-    /// Whether a region is out of service, or the drill has asked for that. An evacuation moves its tables first.
-    fn displaces_tables(&self, region: &str, view: &RegionsView) -> bool {
-        let mut expected = self.regions.get(region).into_iter().flat_map(|claim| &claim.expected);
-        view.regions.iter().any(|it| it.name == region && it.state != RegionState::Active)
-            || expected.any(|(_, state)| state != RegionState::Active.as_str())
-    }
-
-    /// Notes the completed moves since the previous view, and adopts those of the operator.
-    fn note_moves(&mut self, view: &RegionsView) {
-        for route in view.table_routes.iter().filter(|route| !route.is_moving) {
-            let (Some(seen), Some(present)) =
-                (self.seen_routes.get(&route.table), &route.write_region)
-            else {
-                continue;
-            };
-            // A node that was cut off reports an earlier route.
-            if route.epoch < seen.epoch || *present == seen.write_region {
-                continue;
-            }
-            if !self.displaces_tables(&seen.write_region, view) {
-                self.write_regions.insert(route.table.clone(), present.clone());
-            }
-            let seen = SeenRoute { write_region: present.clone(), epoch: route.epoch };
-            self.seen_routes.insert(route.table.clone(), seen);
-        }
-    }
-
-    /// The tables that have left `region` for another write region. Only an operator removes a write region.
-    fn moved_from(&self, region: &str, routes: Vec<TableRoute>) -> Vec<String> {
-        let has_left = |route: &TableRoute| {
-            self.write_regions.get(&route.table).is_some_and(|original| original == region)
-                && route.write_region.as_ref().is_some_and(|present| present != region)
-        };
-        routes.into_iter().filter(has_left).map(|route| route.table).collect()
     }
 }
 
@@ -100,11 +62,13 @@ impl Operator {
                 (&nodes[turn % nodes.len()], tables.clone(), region.to_owned());
             if let Routing::ShareReads { percent } = routing {
                 let read_share = (percent > 0).then_some(ReadShare { region, percent });
-                node.send(&calls::share_reads(&ShareReadsRequest { tables, read_share })).await?;
+                let call = calls::share_reads(&ShareReadsRequest { tables, read_share });
+                node.send(&self.fenced(call)).await?;
                 return Ok(None);
             }
             let write_region = (routing == Routing::Move).then_some(region);
-            Ok(node.send(&calls::move_tables(&MoveRequest { tables, write_region })).await?.took_ms)
+            let call = calls::move_tables(&MoveRequest { tables, write_region });
+            Ok(node.send(&self.fenced(call)).await?.took_ms)
         };
         retry(ROUTE_TIMEOUT, attempt).await
     }
@@ -123,7 +87,7 @@ impl Operator {
     }
 
     /// Records the write regions of application tables, before any step of a trial can change them.
-    pub async fn record_write_regions(&self) -> anyhow::Result<()> {
+    pub(super) async fn record_write_regions(&self) -> anyhow::Result<()> {
         let routes = self.routes().await.context("cannot read the write regions of tables")?;
         self.journal.record(|changes| changes.note_write_regions(routes))
     }
@@ -131,7 +95,7 @@ impl Operator {
     /// Journals the moves that a view shows. It must precede each change of a region, which hides their cause.
     pub(super) fn record_moves(&self, view: &RegionsView) -> anyhow::Result<()> {
         let mut noted = self.journal.changes();
-        noted.note_moves(view);
+        note_moves(&mut noted.claims, &view.regions, &view.table_routes);
         if noted == self.journal.changes() {
             return Ok(());
         }
@@ -160,36 +124,19 @@ impl Operator {
         }
         let view = admin::regions(&self.access.cluster()?).await?;
         self.record_moves(&view)?;
-        let tables = self.journal.changes().moved_from(region, view.table_routes);
+        let tables = moved_from(&self.journal.changes().claims, region, &view.table_routes);
         if !tables.is_empty() {
             let failed = format!("cannot move {} back to {region}", tables.join(", "));
             self.route(tables, region, Routing::Move).await.context(failed)?;
         }
-        self.journal.record(|Changes { write_regions, seen_routes, .. }| {
-            write_regions.retain(|_, original| original != region);
-            seen_routes.retain(|table, _| write_regions.contains_key(table));
-        })
-    }
-
-    /// A warning about the tables of a region that the drill leaves alone.
-    pub(super) fn unrestored_write_regions(&self, region: &str) -> Option<String> {
-        let recorded = self.journal.changes().write_regions.into_iter();
-        let tables: Vec<String> =
-            recorded.filter(|(_, original)| original == region).map(|(table, _)| table).collect();
-        (!tables.is_empty()).then(|| {
-            format!(
-                "tables may have left their write region {region}; when it is in service, \
-                 `meridian admin table move {} --to {region}` moves them back",
-                tables.join(",")
-            )
-        })
+        self.journal.record(|changes| changes.forget_tables_of(region))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_admin::types::RegionSummary;
+    use meridian_admin::types::{RegionState, RegionSummary};
 
     fn routes(written: &[(&str, Option<&str>)]) -> Vec<TableRoute> {
         let route = |(table, region): &(&str, Option<&str>)| TableRoute {
@@ -220,7 +167,7 @@ mod tests {
             ("new", b),
             ("other", b),
         ]);
-        assert_eq!(changes.moved_from("a", now), ["left"]);
+        assert_eq!(moved_from(&changes.claims, "a", &now), ["left"]);
     }
 
     /// Whether a table of `a` is moved back after views of the form (region that is Lost, write region, epoch).
@@ -233,11 +180,10 @@ mod tests {
             if epoch >= newest.0 {
                 newest = (epoch, table_routes.clone());
             }
-            let regions =
-                vec![RegionSummary { name: lost.into(), state: RegionState::Lost, epoch }];
-            changes.note_moves(&RegionsView { regions, auto_fail: true, table_routes });
+            let regions = [RegionSummary { name: lost.into(), state: RegionState::Lost, epoch }];
+            note_moves(&mut changes.claims, &regions, &table_routes);
         }
-        !changes.moved_from("a", newest.1).is_empty()
+        !moved_from(&changes.claims, "a", &newest.1).is_empty()
     }
 
     #[test]

@@ -3,9 +3,11 @@
 //! # Invariants
 //!
 //! - Every way in which a drill can end, except SIGKILL and a second interrupt, leads to [`undo`].
+//! - On a cluster that keeps leases, a drill changes nothing before it holds the lease, and ends when it loses it.
 //!
 //! Tested by `rehearsal.rs`, and with real signals by `tests/operations/drills/test_killed_drill.py`.
 
+use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::rc::Rc;
@@ -13,17 +15,22 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
+use meridian_control::drills::lease::RegionClaim;
 
-use super::cleanup::journals_of;
-use super::journal::{self, Changes, Journal, RegionClaim};
+use super::cleanup;
+use super::journal::{self, Changes, Journal, LeaseTerms};
+use super::lease::{self, Revoked};
 use super::operator::{Access, Operator};
 use super::preflight::{self, Survey};
+use super::recorder::Recorder;
 use crate::cli::args::AccessArgs;
 use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
+use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::playground::{Ground, Shape};
-use crate::cluster::process;
+use crate::cluster::{admin, process};
 use crate::report::{Ending, Environment, Report};
+use crate::workload::load::retry;
 use meridian_client::operator_key;
 
 /// Time between two runs of the stop condition.
@@ -42,29 +49,70 @@ pub struct Session {
     pub table: String,
 }
 
+/// An error that gives the run another ending than `Ending::Error`.
+#[derive(Debug)]
+pub struct Halt(pub Ending);
+
+impl fmt::Display for Halt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0)
+    }
+}
+
+impl std::error::Error for Halt {}
+
 impl Session {
     /// Runs `drill` on the cluster of a file, or on a new playground of a shape, and sets the report's ending.
     pub async fn run(
+        ground: (Option<&Path>, &Shape),
+        limits: (&AccessArgs, Option<&str>, &Path),
+        progress: &Progress,
+        report: &mut Report,
+        drill: impl AsyncFnOnce(&Session, &mut Report) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Recorder> {
+        Session::run_with(&ScheduleArgs::default(), ground, limits, progress, report, drill).await
+    }
+
+    /// The same for a drill that can be unattended.
+    pub async fn run_with(
+        schedule: &ScheduleArgs,
         (file, shape): (Option<&Path>, &Shape),
         (access, abort_unless, output): (&AccessArgs, Option<&str>, &Path),
         progress: &Progress,
         report: &mut Report,
         drill: impl AsyncFnOnce(&Session, &mut Report) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Recorder> {
         operator_key::install(access.access_key_file.as_deref())?;
         let mut interrupts = Interrupts::install()?;
-        let (mut ground, mut session) = (None, None);
+        let table = journal::new_name();
+        let mut recorder = Recorder::new(&table, schedule.unattended);
+        let (mut ground, mut operator) = (None, None);
         progress.step("checking the cluster");
         let work = async {
             let ground = ground.insert(Ground::open(file, shape).await?);
-            drill(
-                session.insert(Session::open(ground, (access, output), progress, report).await?),
-                report,
-            )
-            .await
+            let created = new_operator(ground, (access, output), &table, progress, report).await?;
+            let operator: Rc<Operator> = Rc::clone(operator.insert(Rc::new(created)));
+            if !ground.owned() {
+                acquire(&operator, schedule, &table, &report.scenario).await?;
+            }
+            let lease = operator.lease();
+            let session = Session::open(operator, &table, schedule, report).await?;
+            let Some(lease) = lease else { return drill(&session, report).await };
+            tokio::select! {
+                biased;
+                () = lease.revoked() => Err(Revoked.into()),
+                ended = drill(&session, report) => ended,
+            }
         };
         let ending = supervise(Box::pin(work), abort_unless, &mut interrupts).await;
-        report.ending = ending;
+        let has_begun = operator.as_ref().is_some_and(|it| !it.journal.changes().tables.is_empty());
+        report.ending = match ending {
+            Ending::Aborted(why) if schedule.unattended && !has_begun => Ending::Skipped(why),
+            ending => ending,
+        };
+        if let (Some(file), Ending::Skipped(_)) = (file, &report.ending) {
+            recorder.enable(Access::new(file.to_owned(), access));
+        }
         if let Some(ground) = ground {
             if let (Ending::Error(_), Some(words)) = (&report.ending, ground.last_words()) {
                 progress.say(&words);
@@ -72,61 +120,106 @@ impl Session {
             // Ctrl-C also stops a playground that the drill started.
             let is_gone =
                 ground.is_temporary() || (ground.owned() && report.ending == Ending::Interrupted);
-            if let Some(session) = session.filter(|_| !is_gone) {
-                undo(&session.operator, report, progress, &mut interrupts).await;
+            if let Some(operator) = operator.filter(|_| !is_gone) {
+                recorder.describe(&operator.journal.changes().claims);
+                let held_lease = undo(&operator, report, progress, &mut interrupts).await;
+                if held_lease && (has_begun || schedule.unattended) {
+                    recorder.enable(operator.access.clone());
+                }
             }
             ground.stop().await;
         }
         progress.end();
-        Ok(())
+        Ok(recorder)
     }
 
     async fn open(
-        ground: &Ground,
-        (args, output): (&AccessArgs, &Path),
-        progress: &Progress,
+        operator: Rc<Operator>,
+        table: &str,
+        schedule: &ScheduleArgs,
         report: &mut Report,
     ) -> anyhow::Result<Session> {
-        let access = Access::new(ground.file.clone(), args);
-        let cluster = access.cluster()?;
-        let directory =
-            (!ground.is_temporary()).then(|| journal::directory(args.state_dir.as_deref()));
-        if let Some(directory) = &directory
-            && !journals_of(&cluster, directory).await.0.is_empty()
-        {
-            warn(
-                report,
-                progress,
-                format!("an earlier drill did not undo its changes; {CLEANUP_HINT}"),
-            );
-        }
-        let survey = preflight::survey(&cluster, HEALTH_TIMEOUT)
-            .await
-            .context("the drill changed nothing")?;
+        let cluster = operator.access.cluster()?;
+        let surveyed = preflight::survey(&cluster, HEALTH_TIMEOUT).await;
         report.environment = Environment::survey(&cluster).await;
+        let survey = surveyed.map_err(|error| refusal(schedule, error))?;
         let claim = |(region, epoch): (&String, &u64)| {
-            (
-                region.clone(),
-                RegionClaim {
-                    expected: vec![(*epoch, "Active".to_owned())],
-                    ..RegionClaim::default()
-                },
-            )
+            let expected = vec![(*epoch, "Active".to_owned())];
+            (region.clone(), RegionClaim { expected, ..RegionClaim::default() })
         };
-        let changes = Changes {
-            cluster_id: survey.cluster_id.clone(),
-            router: cluster.router,
-            regions: survey.epochs.iter().map(claim).collect(),
-            ..Changes::default()
-        };
-        let table = super::journal::new_name();
-        let journal = Journal::create(directory.as_deref(), &table, changes)?;
-        Ok(Session {
-            operator: Rc::new(Operator::new(access, journal, output.to_owned())),
-            survey,
-            table,
-        })
+        operator.journal.record(|changes| {
+            changes.cluster_id.clone_from(&survey.cluster_id);
+            changes.claims.regions = survey.epochs.iter().map(claim).collect();
+        })?;
+        Ok(Session { operator, survey, table: table.to_owned() })
     }
+}
+
+/// The state of the cluster keeps a drill from beginning: an unattended one is skipped, and any other fails.
+fn refusal(schedule: &ScheduleArgs, error: anyhow::Error) -> anyhow::Error {
+    if schedule.unattended {
+        return Halt(Ending::Skipped(format!("{error:#}"))).into();
+    }
+    error.context("the drill changed nothing")
+}
+
+/// Settles the killed drills of the state directory, and creates the journal.
+async fn new_operator(
+    ground: &Ground,
+    (args, output): (&AccessArgs, &Path),
+    name: &str,
+    progress: &Progress,
+    report: &mut Report,
+) -> anyhow::Result<Operator> {
+    let access = Access::new(ground.file.clone(), args);
+    let cluster = access.cluster()?;
+    let directory = (!ground.is_temporary()).then(|| journal::directory(args.state_dir.as_deref()));
+    if let Some(directory) = &directory {
+        let (warnings, is_settled) = cleanup::before_drill(&access, &cluster, directory).await;
+        let unsettled = format!("an earlier drill did not undo its changes; {CLEANUP_HINT}");
+        for warning in warnings.into_iter().chain((!is_settled).then_some(unsettled)) {
+            warn(report, progress, warning);
+        }
+    }
+    let cluster_id = admin::any_status(&cluster).await.ok().and_then(|status| status.cluster_id);
+    let changes = Changes { cluster_id, router: cluster.router, ..Changes::default() };
+    let journal = Journal::create(directory.as_deref(), name, changes)?;
+    Ok(Operator::new(access, journal, output.to_owned()))
+}
+
+/// Takes the cluster's lease. An attended drill does without one if the cluster keeps none.
+async fn acquire(
+    operator: &Operator,
+    schedule: &ScheduleArgs,
+    id: &str,
+    scenario: &str,
+) -> anyhow::Result<()> {
+    let cluster = operator.access.cluster()?;
+    let unhealthy = |error: anyhow::Error| {
+        refusal(schedule, error.context("the cluster is not healthy (see `meridian admin status`)"))
+    };
+    let current = retry(HEALTH_TIMEOUT, async || lease::current(&cluster).await).await;
+    if !current.map_err(unhealthy)?.is_supported {
+        anyhow::ensure!(
+            !schedule.unattended,
+            "--unattended needs feature level 4, because the cluster must be able to undo the drill: upgrade every \
+             node, then run `meridian admin upgrade finalize`"
+        );
+        return Ok(());
+    }
+    let terms = LeaseTerms { id: id.to_owned(), duration_ms: schedule.lease_ms() };
+    operator.journal.record(|changes| changes.lease = Some(terms.clone()))?;
+    let attempt = async || lease::acquire(&cluster, &terms, scenario, schedule.unattended).await;
+    let response = retry(HEALTH_TIMEOUT, attempt).await.map_err(unhealthy)?;
+    if response.is_granted {
+        return operator.keep_lease();
+    }
+    let why = match response.holder {
+        Some(holder) if holder.is_undoing => format!("the cluster is still undoing {}", holder.id),
+        Some(holder) => format!("another drill is running: {} ({})", holder.id, holder.scenario),
+        None => "another drill was running".to_owned(),
+    };
+    Err(refusal(schedule, anyhow::anyhow!("{why}; see `meridian admin operations`")))
 }
 
 /// Runs `work`. It is not begun, or is cancelled, when the shell command `abort_unless` fails.
@@ -142,7 +235,10 @@ pub async fn supervise(
         tokio::select! {
             ended = AssertUnwindSafe(work).catch_unwind() => match ended {
                 Ok(Ok(())) => Ending::Completed,
-                Ok(Err(error)) => Ending::Error(format!("{error:#}")),
+                Ok(Err(error)) => match error.downcast_ref::<Halt>() {
+                    Some(Halt(ending)) => ending.clone(),
+                    None => Ending::Error(format!("{error:#}")),
+                },
                 Err(_) => Ending::Error("the drill panicked".to_owned()),
             },
             why = poll(abort_unless) => Ending::Aborted(why),
@@ -173,13 +269,14 @@ async fn poll(condition: Option<&str>) -> String {
     }
 }
 
-/// Undoes the drill's changes, and notes in the report what remains.
+/// Undoes the drill's changes, and notes in the report what remains. Returns whether the drill held the lease until
+/// its end; otherwise the cluster records the run.
 async fn undo(
     operator: &Operator,
     report: &mut Report,
     progress: &Progress,
     interrupts: &mut Interrupts,
-) {
+) -> bool {
     if report.ending == Ending::Interrupted {
         progress.say("interrupted: undoing the drill's changes; interrupt again to stop at once");
     }
@@ -189,9 +286,15 @@ async fn undo(
         () = interrupts.next() => {
             report.ending = Ending::Interrupted;
             warn(report, progress, format!("the drill's changes were not all undone; {CLEANUP_HINT}"));
-            return;
+            return false;
         }
     };
+    let lease = operator.lease().filter(|lease| !lease.is_revoked());
+    if let Some(lease) = &lease
+        && let Err(error) = lease.release(!remainder.is_empty(), false).await
+    {
+        warn(report, progress, format!("{error:#}"));
+    }
     if report.ending == Ending::Completed && !remainder.errors.is_empty() {
         report.ending = Ending::Error("the drill could not undo its changes".to_owned());
     }
@@ -203,6 +306,7 @@ async fn undo(
     for warning in unfinished.chain(remainder.warnings) {
         warn(report, progress, warning);
     }
+    lease.is_some()
 }
 
 /// Prints a warning and adds it to the report.

@@ -1,0 +1,61 @@
+//! Sends a call that can be repeated to whichever node completes it first, so that no fault on some nodes stops it.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use meridian_admin::Body;
+use meridian_admin::calls::Call;
+use meridian_client::cluster_file::Cluster;
+
+use super::admin::Admin;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The head start of each node over the next.
+const STAGGER: Duration = Duration::from_millis(400);
+/// Added for each byte of the body, so that a large command is rarely proposed twice.
+const STAGGER_PER_BYTE: Duration = Duration::from_micros(5);
+
+pub struct AnyNode {
+    nodes: Vec<Admin>,
+    /// The position of the node that responded last.
+    first: AtomicUsize,
+}
+
+impl AnyNode {
+    pub fn of(cluster: &Cluster) -> anyhow::Result<AnyNode> {
+        let nodes = cluster.nodes().map(|(_, node)| Admin::of_node(cluster, node.id));
+        let nodes = nodes.collect::<anyhow::Result<Vec<Admin>>>()?;
+        anyhow::ensure!(!nodes.is_empty(), "the cluster file has no node");
+        Ok(AnyNode { nodes, first: AtomicUsize::new(0) })
+    }
+
+    pub fn all(&self) -> &[Admin] {
+        &self.nodes
+    }
+
+    /// Returns `None` if the release of the responding node lacks the route.
+    pub async fn send<R: Body>(&self, call: &Call<R>) -> anyhow::Result<Option<R>> {
+        let bytes = call.request.body.as_ref().map_or(0, |body| body.to_string().len());
+        let stagger = STAGGER + STAGGER_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let first = self.first.load(Ordering::Relaxed);
+        let (mut attempts, mut delay) = (Vec::new(), Duration::ZERO);
+        for turn in 0..self.nodes.len() {
+            attempts.push(Box::pin(self.attempt((first + turn) % self.nodes.len(), delay, call)));
+            delay += stagger;
+        }
+        Ok(select_ok(attempts).await?.0)
+    }
+
+    async fn attempt<R: Body>(
+        &self,
+        at: usize,
+        delay: Duration,
+        call: &Call<R>,
+    ) -> anyhow::Result<Option<R>> {
+        tokio::time::sleep(delay).await;
+        let response = self.nodes[at].send_if_known(call, TIMEOUT).await?;
+        self.first.store(at, Ordering::Relaxed);
+        Ok(response)
+    }
+}

@@ -1,0 +1,136 @@
+//! The report as a run in the cluster's history.
+//!
+//! Tested below.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context as _;
+use meridian_admin::types::{Run, RunKind, RunVerdict};
+use meridian_admin::{Body as _, calls};
+use meridian_client::cluster_file::Cluster;
+use tokio::time::Instant;
+
+use super::Report;
+use crate::cluster::any_node::AnyNode;
+
+/// Below the limit for the body of an admin call.
+const RUN_BYTES_MAX: usize = 900 * 1024;
+/// The cluster keeps no more of a reason.
+const REASON_CHARACTERS_MAX: usize = 1000;
+/// Longest time for which recording is retried.
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+const STORE_BACKOFF: Duration = Duration::from_millis(500);
+
+fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn now_ms() -> u64 {
+    unix_ms(SystemTime::now())
+}
+
+impl Report {
+    /// The run begins at the report's date. A drill ends now, and an outage with its recovery. The region is the one
+    /// that stranded writes; a caller that knows better replaces it.
+    pub fn record(&self, id: &str, kind: RunKind) -> Run {
+        let worst = |of: Option<Vec<f64>>| Some(of?.into_iter().reduce(f64::max)?.ceil() as u64);
+        let rto_ms = worst(self.trials.iter().map(|one| one.trial.rto_ms).collect());
+        let began_ms =
+            humantime::parse_rfc3339(&self.environment.date).map_or_else(|_| now_ms(), unix_ms);
+        let recovered_ms = rto_ms.filter(|_| kind == RunKind::Outage).map(|rto| began_ms + rto);
+        let mut regions: Vec<String> =
+            self.trials.iter().filter_map(|one| one.region.clone()).collect();
+        regions.dedup();
+        let reason: String =
+            self.reasons().join("; ").chars().take(REASON_CHARACTERS_MAX).collect();
+        Run {
+            id: id.to_owned(),
+            kind,
+            scenario: self.scenario.clone(),
+            region: regions.pop().filter(|_| regions.is_empty()),
+            began_ms,
+            ended_ms: recovered_ms.unwrap_or_else(now_ms).max(began_ms),
+            verdict: RunVerdict::from(self.verdict().name().to_owned()),
+            reason: (!reason.is_empty()).then_some(reason),
+            version: self.environment.node_versions(),
+            rto_ms,
+            rpo_ms: worst(Some(self.trials.iter().map(|one| one.trial.rpo_ms).collect())),
+            tables: self.tables(),
+            ..Run::default()
+        }
+    }
+}
+
+/// Omits the least remarkable tables of a run that is too large for one call.
+fn fitted(mut run: Run) -> Run {
+    run.sort_worst_first();
+    while !run.tables.is_empty() && run.to_json().to_string().len() > RUN_BYTES_MAX {
+        let omitted = run.tables.len().div_ceil(10);
+        run.tables.truncate(run.tables.len() - omitted);
+        run.tables_omitted += omitted as u64;
+    }
+    run
+}
+
+/// Records a run through any node, with retries. Fails at once if the cluster keeps no history.
+pub async fn store(cluster: &Cluster, run: &Run) -> anyhow::Result<()> {
+    let (nodes, deadline) = (AnyNode::of(cluster)?, Instant::now() + STORE_TIMEOUT);
+    let (query, call) = (calls::drill_lease(), calls::record_run(&fitted(run.clone())));
+    loop {
+        let sent = match nodes.send(&query).await {
+            Ok(Some(lease)) if lease.is_supported => nodes.send(&call).await.map(drop),
+            Ok(_) => anyhow::bail!(
+                "the run is not recorded, because the cluster keeps a history only from feature level 4"
+            ),
+            Err(error) => Err(error),
+        };
+        if sent.is_ok() || Instant::now() >= deadline {
+            return sent.context("cannot record the run in the cluster");
+        }
+        tokio::time::sleep(STORE_BACKOFF).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{Ending, Trial, TrialReport};
+    use meridian_admin::types::TableResult;
+
+    #[test]
+    fn a_run_has_the_worst_trial_and_the_reports_verdict() {
+        let trial = |rto_ms| TrialReport {
+            trial: Trial { rto_ms, regions_equal: true, ..Trial::default() },
+            region: Some("a".to_owned()),
+            ..TrialReport::default()
+        };
+        let trials = vec![trial(Some(900.2)), trial(Some(300.0))];
+        let mut report = Report { trials, ..Report::default() };
+        let run = report.record("r", RunKind::Outage);
+        assert_eq!((run.verdict, run.reason, run.rto_ms), (RunVerdict::Passed, None, Some(901)));
+        assert_eq!((run.region.as_deref(), run.ended_ms - run.began_ms), (Some("a"), 901));
+        report.trials.push(trial(None));
+        let run = report.record("r", RunKind::Drill);
+        assert_eq!((run.verdict, run.rto_ms), (RunVerdict::Failed, None));
+        let skipped = Report { ending: Ending::Skipped("busy".to_owned()), ..Report::default() };
+        let run = skipped.record("r", RunKind::Drill);
+        assert_eq!(
+            (run.verdict, run.reason.as_deref()),
+            (RunVerdict::Skipped, Some("Skipped: busy"))
+        );
+    }
+
+    #[test]
+    fn a_large_run_keeps_the_tables_that_missed_their_objectives() {
+        let result = |number: u64| TableResult {
+            table: format!("{number:0>200}"),
+            is_met: Some(number != 2999),
+            ..TableResult::default()
+        };
+        let run = fitted(Run { tables: (0..3000).map(result).collect(), ..Run::default() });
+        assert!(run.tables_omitted > 0 && run.to_json().to_string().len() <= RUN_BYTES_MAX);
+        assert_eq!(run.tables.len() as u64 + run.tables_omitted, 3000);
+        assert_eq!(run.tables[0].is_met, Some(false));
+    }
+}

@@ -1,0 +1,269 @@
+//! Keeps a drill's lease in the cluster, and the cluster's copy of its journal.
+//!
+//! # Invariants
+//!
+//! - A failed renewal does not end the drill, whose own fault may be the cause. Only a revocation does.
+//! - Renewals run in tasks of their own, so that a long check of a history does not delay them.
+//! - Faults are renewed on each node, so they end also where the global group cannot reach.
+//!
+//! Tested by `tests/operations/drills/test_unattended.py`.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::join_all;
+use meridian_admin::calls;
+use meridian_admin::types::{
+    AcquireLeaseRequest, DrillLease, FaultLease, ReleaseLeaseRequest, RenewLeaseRequest, Run,
+    RunsQuery,
+};
+use meridian_client::cluster_file::Cluster;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::journal::{Changes, LeaseTerms};
+use crate::cluster::any_node::AnyNode;
+use crate::workload::load::retry;
+
+/// Renewals within the duration of a lease.
+const RENEWALS: u32 = 12;
+/// Longest wait for a node to renew its faults.
+const FAULT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time for which a release, or the reading of a run, is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longest wait for the cluster to undo a drill.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const UNSUPPORTED: &str = "a node of an earlier release has responded";
+
+#[derive(Debug)]
+pub struct Revoked;
+
+impl fmt::Display for Revoked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "the drill's lease has expired or was cancelled, so the cluster undoes the drill",
+        )
+    }
+}
+
+impl std::error::Error for Revoked {}
+
+/// Dropping it ends the renewals.
+pub struct Lease {
+    keeper: Arc<Keeper>,
+    _tasks: JoinSet<()>,
+}
+
+struct Keeper {
+    terms: LeaseTerms,
+    nodes: AnyNode,
+    changes: watch::Receiver<Changes>,
+    confirmed: watch::Sender<Confirmed>,
+}
+
+/// What the cluster has last confirmed.
+#[derive(Clone, Copy)]
+struct Confirmed {
+    /// When that renewal was sent.
+    at: Instant,
+    /// Of the journal.
+    version: u64,
+    is_revoked: bool,
+}
+
+impl Lease {
+    pub fn keep(
+        cluster: &Cluster,
+        terms: LeaseTerms,
+        changes: watch::Receiver<Changes>,
+    ) -> anyhow::Result<Lease> {
+        let confirmed =
+            watch::Sender::new(Confirmed { at: Instant::now(), version: 0, is_revoked: false });
+        let keeper = Arc::new(Keeper { terms, nodes: AnyNode::of(cluster)?, changes, confirmed });
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(&keeper).keep_lease());
+        tasks.spawn(Arc::clone(&keeper).keep_faults());
+        Ok(Lease { keeper, _tasks: tasks })
+    }
+
+    pub fn id(&self) -> &str {
+        &self.keeper.terms.id
+    }
+
+    pub fn is_revoked(&self) -> bool {
+        self.keeper.confirmed().is_revoked
+    }
+
+    pub async fn revoked(&self) {
+        let mut confirmed = self.keeper.confirmed.subscribe();
+        // The sender lives as long as `self`.
+        drop(confirmed.wait_for(|confirmed| confirmed.is_revoked).await);
+    }
+
+    pub async fn renew(&self) -> anyhow::Result<()> {
+        self.keeper.renew().await
+    }
+
+    /// Whether the lease has at least half of its duration left.
+    fn is_fresh(&self) -> bool {
+        let confirmed = self.keeper.confirmed();
+        !confirmed.is_revoked && confirmed.at.elapsed() < self.keeper.duration() / 2
+    }
+
+    /// Returns when the cluster has the present journal, and the lease is fresh.
+    pub async fn publish(&self) -> anyhow::Result<()> {
+        let version = self.keeper.changes.borrow().version;
+        let mut confirmed = self.keeper.confirmed.subscribe();
+        // The change has already caused a renewal, which usually suffices.
+        let is_stored =
+            |confirmed: &Confirmed| confirmed.version >= version || confirmed.is_revoked;
+        drop(timeout(POLL_INTERVAL, confirmed.wait_for(is_stored)).await);
+        if self.is_fresh() && self.keeper.confirmed().version >= version {
+            return Ok(());
+        }
+        self.renew().await
+    }
+
+    /// Fails unless the lease is fresh, can be renewed, or the drill's earlier faults may prevent its renewal.
+    pub async fn check(&self) -> anyhow::Result<()> {
+        if self.is_fresh() {
+            return Ok(());
+        }
+        let renewed = self.renew().await;
+        // The journal already has the fault that is about to start.
+        let has_faults = self.keeper.changes.borrow().faults.len() > 1;
+        if has_faults && !self.is_revoked() { Ok(()) } else { renewed }
+    }
+
+    /// Ends the lease. If the undo is incomplete, the cluster continues it.
+    pub async fn release(&self, is_incomplete: bool, was_killed: bool) -> anyhow::Result<()> {
+        let request = ReleaseLeaseRequest { id: self.id().to_owned(), is_incomplete, was_killed };
+        let call = calls::release_lease(&request);
+        if is_incomplete {
+            // The cluster's earlier claims are safe too.
+            let _ = self.publish().await;
+        }
+        let released = retry(RETRY_TIMEOUT, async || self.keeper.nodes.send(&call).await).await;
+        released.map(drop).context("cannot release the drill's lease, which will expire instead")
+    }
+}
+
+impl Keeper {
+    fn duration(&self) -> Duration {
+        Duration::from_millis(self.terms.duration_ms)
+    }
+
+    fn confirmed(&self) -> Confirmed {
+        *self.confirmed.borrow()
+    }
+
+    fn request(&self) -> RenewLeaseRequest {
+        let (stored, changes) = (self.confirmed().version, self.changes.borrow());
+        let journal = (changes.version > stored).then(|| changes.published());
+        RenewLeaseRequest { id: self.terms.id.clone(), version: changes.version, journal }
+    }
+
+    async fn renew(&self) -> anyhow::Result<()> {
+        if self.confirmed().is_revoked {
+            return Err(Revoked.into());
+        }
+        let (request, sent) = (self.request(), Instant::now());
+        let response = self.nodes.send(&calls::renew_lease(&request)).await;
+        let response = response.context("cannot renew the drill's lease")?.context(UNSUPPORTED)?;
+        self.confirmed.send_modify(|confirmed| {
+            confirmed.is_revoked |= !response.is_granted;
+            confirmed.at = confirmed.at.max(sent);
+            confirmed.version = confirmed.version.max(request.version);
+        });
+        if response.is_granted { Ok(()) } else { Err(Revoked.into()) }
+    }
+
+    /// Renews at intervals, and after each change of the journal.
+    async fn keep_lease(self: Arc<Self>) {
+        let mut changes = self.changes.clone();
+        while !self.confirmed().is_revoked {
+            changes.mark_unchanged();
+            // An attempt that hangs on a faulty node must leave time for another.
+            if let Ok(Err(error)) = timeout(self.duration() / 3, self.renew()).await {
+                tracing::debug!(%error, "the lease was not renewed");
+            }
+            self.pause(&mut changes).await;
+        }
+    }
+
+    /// The journal changes when a crash has taken effect, so the new process gets its timer at once.
+    async fn keep_faults(self: Arc<Self>) {
+        let mut changes = self.changes.clone();
+        while !self.confirmed().is_revoked {
+            let has_faults = !changes.borrow_and_update().planned.is_empty();
+            if has_faults {
+                lease_faults(&self.nodes, &self.terms.id, self.terms.duration_ms).await;
+            }
+            self.pause(&mut changes).await;
+        }
+    }
+
+    async fn pause(&self, changes: &mut watch::Receiver<Changes>) {
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            () = sleep(self.duration() / RENEWALS) => {}
+        }
+    }
+}
+
+/// A node that misses the call still ends each fault at its deadline.
+async fn lease_faults(nodes: &AnyNode, drill: &str, duration_ms: u64) {
+    let call = calls::lease_faults(&FaultLease { drill: drill.to_owned(), duration_ms });
+    let mut sent = Vec::new();
+    for node in nodes.all() {
+        sent.push(timeout(FAULT_TIMEOUT, node.send(&call)));
+    }
+    join_all(sent).await;
+}
+
+/// Ends the faults of a drill on every node that responds.
+pub async fn end_faults(cluster: &Cluster, drill: &str) -> anyhow::Result<()> {
+    lease_faults(&AnyNode::of(cluster)?, drill, 0).await;
+    Ok(())
+}
+
+/// The lease as the cluster has it now.
+pub async fn current(cluster: &Cluster) -> anyhow::Result<DrillLease> {
+    Ok(AnyNode::of(cluster)?.send(&calls::drill_lease()).await?.unwrap_or_default())
+}
+
+pub async fn acquire(
+    cluster: &Cluster,
+    terms: &LeaseTerms,
+    scenario: &str,
+    is_unattended: bool,
+) -> anyhow::Result<DrillLease> {
+    let (id, duration_ms, scenario) = (terms.id.clone(), terms.duration_ms, scenario.to_owned());
+    let request = AcquireLeaseRequest { id, scenario, is_unattended, duration_ms };
+    AnyNode::of(cluster)?.send(&calls::acquire_lease(&request)).await?.context(UNSUPPORTED)
+}
+
+/// The run of a drill, without its tables.
+pub async fn recorded_run(cluster: &Cluster, id: &str) -> anyhow::Result<Option<Run>> {
+    let call = calls::runs(&RunsQuery { omit_tables: Some(true), ..RunsQuery::default() });
+    let listed = AnyNode::of(cluster)?.send(&call).await?.unwrap_or_default();
+    Ok(listed.runs.into_iter().find(|run| run.id == id))
+}
+
+/// Waits until the cluster has ended its undo of a drill, and returns the run.
+pub async fn await_undo(cluster: &Cluster, id: &str) -> anyhow::Result<Option<Run>> {
+    let deadline = Instant::now() + UNDO_TIMEOUT;
+    let is_over = |lease: DrillLease| lease.holder.is_none_or(|holder| holder.id != id);
+    while !current(cluster).await.is_ok_and(is_over) {
+        ensure!(
+            Instant::now() < deadline,
+            "the cluster is still undoing {id}; see `meridian admin operations`"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+    retry(RETRY_TIMEOUT, async || recorded_run(cluster, id).await).await
+}
