@@ -36,7 +36,7 @@ render() {
 }
 
 step "the units"
-systemd-analyze verify "$here"/../../deploy/systemd/*.service
+systemd-analyze verify "$here"/../../deploy/systemd/*.{service,timer}
 
 step "the clients are installed"
 if [[ ! -d $sdk ]]; then "$here/../sdk/prepare.sh" "$sdk"; fi

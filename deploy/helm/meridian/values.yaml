@@ -112,6 +112,24 @@ bootstrap:
   # How long it waits for all nodes.
   timeout: 1h
 
+# A CronJob that runs an unattended drill. Its faults affect your applications; see docs/operations/drill-production.md.
+drill:
+  enabled: false
+  # In UTC.
+  schedule: "0 10 * * 2"
+  # The text of a scenario file. Without one, the drill evacuates this region. Faults need node.settings.allow_faults.
+  scenario: ""
+  # More options of `meridian drill`, such as --rto-max=5s or --allow-unavailable=scratch-*.
+  options: []
+  # An existing Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, of a key that may use the tables drill-*.
+  keySecretName: ""
+  resources:
+    requests:
+      cpu: 500m
+      memory: 1Gi
+    limits:
+      memory: 1Gi
+
 # The user, group and volume group of all pods. Set it to null if the platform assigns them.
 userId: 999
 

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.requires("helm")]
 
 EU = {"name": "eu", "service": "meridian.eu.svc.cluster.local", "firstId": 1001, "count": 3}
 MONITORING = {"monitoring.serviceMonitor": True, "monitoring.alerts": True, "monitoring.dashboard": True}
+DRILL = {"drill.enabled": True, "drill.keySecretName": "drill-key"}
 REFUSED = [
     ({"region": ""}, "set the value `region`"),
     ({"region": "us east"}, "region"),
@@ -27,6 +28,9 @@ REFUSED = [
     ({"otherRegions": [EU | {"name": "us"}]}, "repeats the name or service of region us"),
     ({"node.settings.encryption_key_file": "/key"}, "node.settings.encryption_key_file cannot be set"),
     ({"node.settings.node_id": 7}, "node.settings.node_id cannot be set"),
+    ({"drill.schedule": "weekly"}, "schedule"),
+    ({"drill.enabled": True}, "set drill.keySecretName"),
+    (DRILL | {"router.count": 0}, "a drill needs a router"),
     ({"router.settings.tls.mode": "off"}, "router.settings.tls cannot be set"),
 ]
 
@@ -37,7 +41,7 @@ def template(values, *arguments, name="meridian", chart=CHART, check=True):
 
 def test_lint():
     everything = MONITORING | {"otherRegions": [EU], "tls.certManager.issuerRef.name": "ca", "userId": None}
-    for values in ({}, everything, {"router.count": 0, "node.spread": "preferred"}):
+    for values in ({}, everything, DRILL, {"router.count": 0, "node.spread": "preferred"}):
         run("helm", "lint", "--strict", CHART, *flags({"region": "us"} | values))
 
 
@@ -85,6 +89,18 @@ def test_an_upgrade_does_not_bootstrap():
     assert "kind: Job" in template({}).stdout
     assert "kind: Job" not in template({}, "--is-upgrade").stdout
     assert "kind: Job" not in template({"bootstrap.enabled": False}).stdout
+
+
+def test_a_drill_is_scheduled_only_on_request():
+    assert "CronJob" not in template({}).stdout
+    only = "--show-only=templates/jobs/drill.yaml"
+    manifest = template(DRILL, only).stdout
+    assert "concurrencyPolicy: Forbid" in manifest and "backoffLimit: 0" in manifest
+    assert re.search(r"- drill\s+- evacuate\s+- --unattended\n", manifest) and "data.key" not in manifest
+    scenario = {"drill.scenario": '[[step]]\nfault = "crash"', "drill.options": ["--rto-max=5s"]}
+    manifest = template(DRILL | scenario, only).stdout
+    assert re.search(r"- run\s+- /etc/meridian/drill/scenario.toml\s+- --unattended\n", manifest)
+    assert "- --rto-max=5s\n" in manifest and '    fault = "crash"' in manifest
 
 
 def test_the_cluster_file_restricts_the_order_of_removals():

@@ -12,6 +12,7 @@ from support.meridian import ROOT, create_table, get, has, insist, put, until
 pytestmark = [pytest.mark.soak(minutes=1), pytest.mark.requires("cargo", "dpkg-deb", "dpkg-shlibdeps")]
 
 UNITS = ("meridian.service", "meridian-router.service", "meridian-router.socket")
+TIMER = "meridian-drill.timer"
 NODE, NODE_ADMIN, ROUTER = (f"http://127.0.0.1:{port}" for port in (9000, 9100, 8000))
 ADMIN = (
     "meridian",
@@ -84,7 +85,7 @@ def test_installation_starts_nothing_and_the_binary_works(program, folder):
     package = build(program, folder / "out", "deb")
     with booted(folder) as machine:
         machine.install(package)
-        for unit in UNITS:
+        for unit in (*UNITS, TIMER):
             states = [machine.unit(unit, name) for name in ("LoadState", "ActiveState", "UnitFileState")]
             assert states == ["loaded", "inactive", "disabled"], unit
         assert machine.run("stat", "--format=%U:%G %a", "/var/lib/meridian") == "meridian:meridian 700"
@@ -166,8 +167,9 @@ def test_removal_stops_the_units_and_purging_keeps_data_and_keys(program, folder
     package = build(program, folder / "out", "deb")
     with booted(folder) as machine:
         deploy(machine, package)
+        machine.run("systemctl", "enable", "--now", TIMER)
         machine.run("dpkg", "--remove", "meridian")
-        assert [machine.unit(unit, "ActiveState") for unit in UNITS] == ["inactive"] * 3
+        assert [machine.unit(unit, "ActiveState") for unit in (*UNITS, TIMER)] == ["inactive"] * 4
         before = stored_files(machine)
         assert "Keeping /var/lib/meridian." in machine.run("dpkg", "--purge", "meridian")
         assert stored_files(machine) == before

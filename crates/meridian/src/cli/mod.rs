@@ -205,6 +205,19 @@ mod tests {
     }
 
     #[test]
+    fn the_drill_unit_runs_an_unattended_drill() {
+        let unit =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd/meridian-drill.service");
+        let text = std::fs::read_to_string(unit).unwrap();
+        let setting =
+            |prefix: &str| text.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
+        let line =
+            setting("ExecStart=/usr/bin/env ").replace("$DRILL", setting("Environment=DRILL="));
+        let parsed = format!("{:?}", Cli::try_parse_from(line.split(' ')).unwrap());
+        assert!(parsed.contains("unattended: true"), "{parsed}");
+    }
+
+    #[test]
     fn the_long_version_adds_the_commit_to_the_release() {
         let printed = |flag| Cli::try_parse_from(["meridian", flag]).unwrap_err().to_string();
         let release = concat!("meridian ", env!("CARGO_PKG_VERSION"));
