@@ -7,4 +7,5 @@ pub mod durations;
 pub(crate) mod interrupts;
 pub mod progress;
 pub mod quick_build;
+pub(crate) mod schedule;
 pub mod times;
