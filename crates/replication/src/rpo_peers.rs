@@ -10,7 +10,7 @@
 use crate::regions::Regions;
 use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::global::{GlobalState, RegionStatus, RpoRole};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_replica::partitions::rpo_gate::RpoPeers;
 use meridian_runtime as rt;
@@ -45,17 +45,7 @@ fn peers(global: &GlobalState, own: &str, replicas: &BTreeMap<String, ReplicaSta
     let mut peers = RpoPeers { is_waived: serves, ..RpoPeers::default() };
     for (name, replica) in replicas.iter().filter(|(name, _)| *name != own) {
         let region = global.regions().get(name);
-        let (counts, is_expected) = match (replica, region.map(|region| &region.status)) {
-            // Only an Active replica relays what it holds if this region is lost.
-            (
-                ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Deleting,
-                _,
-            )
-            | (_, Some(RegionStatus::Lost)) => (false, false),
-            // Waiting for a failback would stop the only region that serves the table.
-            (_, Some(RegionStatus::Recovering)) => (true, false),
-            (ReplicaStatus::Active, _) => (true, true),
-        };
+        let RpoRole { counts, is_expected } = RpoRole::of(*replica, region.map(|it| &it.status));
         peers.counted.extend(region.filter(|_| counts).map(|region| region.id.number));
         peers.is_waived &= !is_expected || rt::is_planted(rt::Planted::RpoByStatus);
     }

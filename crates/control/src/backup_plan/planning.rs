@@ -19,7 +19,7 @@ use crate::region::{
     BackupKind, BackupRecord, Command, LocalChange, NewRun, RegionState, RunCommand, ScheduledRun,
     TableRecord, TestResult,
 };
-use crate::table::ReplicaStatus;
+use crate::table::{GlobalSnapshot, ReplicaStatus};
 use crate::time::iso_label;
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -140,11 +140,35 @@ impl<'a> Planning<'a> {
         self.global.feature_level().allows(Feature::BackupCurrency)
     }
 
-    /// Whether this region backs a table up. Among the complete replicas, those of Active regions come first, and then
-    /// the plan's region, the write region, the region that receives the writes, and the oldest region.
+    /// Whether this region backs a table up.
     fn is_responsible(&self, plan: &Plan, table: &TableRecord) -> bool {
         let Some(snapshot) = &table.global else { return true };
-        let writer = plan.global_tables.get(&table.id).and_then(|runs| runs.writer.as_ref());
+        self.responsible_region(plan, table.id, snapshot) == Some(self.region.name())
+    }
+
+    /// The global tables that a plan has any region back up. Only that region knows its other tables.
+    pub fn global_tables_in(&self, plan: &Plan, region: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        for (name, table) in self.global.tables().iter() {
+            let runs = plan.global_tables.get(&table.table);
+            if plan.settings.selects(name, runs.is_some_and(|runs| !runs.tagged_in.is_empty()))
+                && self.responsible_region(plan, table.table, &table.snapshot()) == Some(region)
+            {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+
+    /// The region that backs a global table up. Among the complete replicas, those of Active regions come first, and
+    /// then the plan's region, the write region, the region that receives the writes, and the oldest region.
+    fn responsible_region<'s>(
+        &self,
+        plan: &Plan,
+        table: TableId,
+        snapshot: &'s GlobalSnapshot,
+    ) -> Option<&'s str> {
+        let writer = plan.global_tables.get(&table).and_then(|runs| runs.writer.as_ref());
         let complete =
             snapshot.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Active);
         let ranked = complete.filter_map(|(name, _)| {
@@ -166,7 +190,7 @@ impl<'a> Planning<'a> {
                 name,
             ))
         });
-        ranked.min().is_some_and(|(.., name)| name == self.region.name())
+        ranked.min().map(|(.., name)| name.as_str())
     }
 
     /// The global tables whose plans depend on where they are written.

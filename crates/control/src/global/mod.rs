@@ -52,7 +52,7 @@ use refound::Predecessors;
 pub use settings_copies::SettingsCommand;
 pub use sharing::{ShareRequest, Shares};
 pub use silence::{AutoPolicy, Silence};
-pub use status::RegionStatus;
+pub use status::{RegionStatus, RpoRole};
 pub use strong::StrongChange;
 pub use triggers::{TRIGGERS_MAX, Trigger, TriggerChange, TriggerSettings, TriggerSource};
 

@@ -10,6 +10,7 @@
 //!
 //! Tested by the table of all moves in `global/tests.rs`.
 
+use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
 /// Whether a region takes traffic.
@@ -27,6 +28,33 @@ pub enum RegionStatus {
     Lost,
     /// Catches up and sends what only it had; takes no traffic yet.
     Recovering,
+}
+
+/// The part that another region's replica plays in a table's RPO limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RpoRole {
+    /// Its acknowledgements count.
+    pub counts: bool,
+    /// It is expected to acknowledge, so the limit is not waived.
+    pub is_expected: bool,
+}
+
+impl RpoRole {
+    /// `region` is `None` if the global state does not list the replica's region.
+    pub fn of(replica: ReplicaStatus, region: Option<&RegionStatus>) -> RpoRole {
+        let (counts, is_expected) = match (replica, region) {
+            // Only an Active replica relays what it holds if the writing region is lost.
+            (
+                ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Deleting,
+                _,
+            )
+            | (_, Some(RegionStatus::Lost)) => (false, false),
+            // Waiting for a failback would stop the only region that serves the table.
+            (_, Some(RegionStatus::Recovering)) => (true, false),
+            (ReplicaStatus::Active, _) => (true, true),
+        };
+        RpoRole { counts, is_expected }
+    }
 }
 
 impl RegionStatus {

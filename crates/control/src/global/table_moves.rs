@@ -195,13 +195,19 @@ impl GlobalState {
         })
     }
 
-    /// The first region that takes traffic and has the whole table, preferring those that are not being drained.
     fn successor(&self, table: &GlobalTable) -> Option<String> {
+        self.successors(table).into_iter().next()
+    }
+
+    /// The regions that can replace a table's write region, in order: those that take traffic and have the whole table,
+    /// preferring those that are not being drained.
+    pub fn successors(&self, table: &GlobalTable) -> Vec<String> {
         let candidates = self.regions.iter().filter(|(name, region)| {
             region.status.takes_traffic() && table.status_in(name) == Some(ReplicaStatus::Active)
         });
-        let first = candidates.min_by_key(|(_, it)| (!it.status.is_active(), it.id.number));
-        first.map(|(name, _)| name.clone())
+        let mut candidates = Vec::from_iter(candidates);
+        candidates.sort_by_key(|(_, it)| (!it.status.is_active(), it.id.number));
+        candidates.into_iter().map(|(name, _)| name.clone()).collect()
     }
 }
 
