@@ -86,6 +86,10 @@ pub enum AdminCall {
     },
     /// Replication lag per table, origin and target.
     Lag,
+    ReadinessEvidence {
+        /// Omits the cluster and the tables of the node's region.
+        node_only: bool,
+    },
     /// What the tasks of this node's leaders do, and which of them fail.
     Tasks,
     /// The latency of each table at this node, and its slow requests.
@@ -377,6 +381,7 @@ impl AdminCall {
             | AdminCall::Regions { .. }
             | AdminCall::Operations
             | AdminCall::Lag
+            | AdminCall::ReadinessEvidence { .. }
             | AdminCall::Tasks
             | AdminCall::Top
             | AdminCall::HotKeys { .. }

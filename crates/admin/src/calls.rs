@@ -105,6 +105,8 @@ routes! {
     list_regions(): GET "/admin/regions", RegionsQuery => Regions;
     /// The lag of replication into the node's region.
     lag(): GET "/admin/lag" => Lags;
+    /// What the node knows about the consequences of losing a region. It wakes no partition.
+    readiness_evidence(): GET "/admin/readiness", ReadinessQuery => NodeEvidence;
     /// The node's background tasks.
     tasks(): GET "/admin/tasks" => Tasks;
     /// The latency of each table at the node, and its slow requests.

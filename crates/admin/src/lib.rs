@@ -21,8 +21,10 @@ pub mod notice;
 mod open_enum;
 #[cfg(test)]
 mod openapi;
+pub mod readiness;
 #[cfg(test)]
 mod samples;
+pub mod tool_tables;
 pub mod top;
 pub mod types;
 

@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
 use super::eviction;
+use super::readiness::ReadinessMonitor;
 use futures_util::future::{join, join_all};
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::global::RegionStatus;
@@ -55,9 +56,11 @@ fn is_short_of_disk(answer: &ControlAnswer) -> bool {
 }
 
 async fn watch_region(node: &NodeContext) {
+    let mut readiness = ReadinessMonitor::default();
     loop {
         if node.hosting.group(GroupId::Region).is_some() {
             check_health(node).await;
+            readiness.update(node).await;
         }
         let interval = if node.replica_health.has_caught_up() { INTERVAL } else { BUSY_INTERVAL };
         rt::sleep(interval).await;

@@ -11,3 +11,4 @@ pub mod eviction;
 pub mod health_watch;
 pub mod hot_partitions;
 pub mod performance;
+pub mod readiness;

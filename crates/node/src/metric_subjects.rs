@@ -24,7 +24,7 @@ pub fn has_metric_subject(node: &NodeContext, series: &metrics::Key) -> bool {
             table.and_then(|table| global.tables().get(&table.name)?.status_in(name)).is_some()
         }
         // A removed region keeps its record, as Lost, so that it can be rebuilt.
-        ("region", name) => global.nodes_of(name).next().is_some(),
+        ("region" | "lost_region", name) => global.nodes_of(name).next().is_some(),
         // A peer has no record before it has joined.
         ("peer", id) => {
             let record = id.parse().ok().and_then(|id| global.nodes().get(&NodeId(id)));

@@ -15,7 +15,9 @@ pub fn merged(mut statuses: Vec<ClusterStatus>) -> ClusterStatus {
     }
     let mut regions = BTreeSet::new();
     statuses.retain(|status| regions.insert(status.region.clone()));
-    statuses.into_iter().reduce(add_status).unwrap_or_default()
+    let mut whole = statuses.into_iter().reduce(add_status).unwrap_or_default();
+    super::outage::reconcile(&mut whole);
+    whole
 }
 
 fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
@@ -47,6 +49,8 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.table_findings.retain(|it| !other.table_findings.contains(it));
     whole.table_findings.extend(other.table_findings);
     whole.archive_failures.extend(other.archive_failures);
+    whole.unavailable_tables.extend(other.unavailable_tables);
+    whole.stopped_plans.extend(other.stopped_plans);
     whole
 }
 

@@ -8,6 +8,7 @@ mod evidence;
 mod fixtures;
 mod join;
 mod operations;
+pub mod outage;
 pub mod plans;
 pub mod problems;
 pub mod replicas;
@@ -19,4 +20,4 @@ mod triggers;
 
 pub use evidence::Evidence;
 pub use join::{merged, merged_regions};
-pub use report::{Command, Finding, NextStep, Report, Runbook};
+pub use report::{Command, Finding, NextStep, Report, Runbook, named_tables};

@@ -154,11 +154,16 @@ impl Report {
     }
 }
 
-pub(super) fn named_tables(tables: &BTreeSet<&str>) -> String {
-    let named = tables.iter().copied().take(NAMED_TABLES_MAX).collect::<Vec<_>>().join(", ");
-    match tables.len() {
-        1 => format!("table {named}"),
-        ..=NAMED_TABLES_MAX => format!("tables {named}"),
-        count => format!("tables {named} and {} more", count - NAMED_TABLES_MAX),
+pub fn named_tables(tables: &BTreeSet<&str>) -> String {
+    named("table", tables)
+}
+
+/// Such as `tables a, b, c and 2 more`.
+pub(super) fn named(noun: &str, names: &BTreeSet<&str>) -> String {
+    let named = names.iter().copied().take(NAMED_TABLES_MAX).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        1 => format!("{noun} {named}"),
+        ..=NAMED_TABLES_MAX => format!("{noun}s {named}"),
+        count => format!("{noun}s {named} and {} more", count - NAMED_TABLES_MAX),
     }
 }

@@ -8,7 +8,8 @@ use crate::types::{ClusterStatus, TriggerProgress, TriggerState};
 const LAG_MS_MAX: u64 = 600_000;
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
-    for it in &status.triggers {
+    // `outage` reports the stopped ones.
+    for it in status.triggers.iter().filter(|it| it.state != TriggerState::Stopped) {
         let TriggerProgress { region, table, trigger, .. } = it;
         let lag_s = it.lag_ms / 1000;
         let delay = match (&it.state, &it.error) {

@@ -32,6 +32,9 @@ pub struct RouterStatus {
     pub notices: Vec<Notice>,
     /// Absent before 0.3.0.
     pub moves: Option<Vec<TrafficMove>>,
+    /// The regions that could take the traffic if the current one failed, in order. Absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover_order: Option<Vec<String>>,
     pub regions: Vec<RoutedRegion>,
     pub leave_after_ms: Option<u64>,
     pub leave_refused_after_ms: Option<u64>,
@@ -59,6 +62,12 @@ pub struct RoutedRegion {
     #[serde(default)]
     pub slow_path: bool,
     pub round_trip_ms: Option<f64>,
+    /// Whether the router has listed the region's tables, which takes `admin_endpoints`. Absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub knows_tables: Option<bool>,
+    /// While the region is not healthy, those of its tables that no healthy region has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_tables: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

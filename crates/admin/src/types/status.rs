@@ -59,6 +59,11 @@ pub struct ClusterStatus {
     pub triggers: Vec<super::TriggerProgress>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_findings: Vec<super::TableFinding>,
+    /// The global tables that accept no writes because a region is silent, or soon will not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable_tables: Vec<super::UnavailableTable>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_plans: Vec<super::StoppedPlan>,
 }
 
 /// A control group.
@@ -162,6 +167,11 @@ impl ClusterStatus {
     /// The nodes of a region that have not been removed.
     pub fn members(&self, region: &str) -> Vec<&NodeStatus> {
         self.nodes.iter().filter(|node| node.region == region && node.is_member()).collect()
+    }
+
+    /// Whether any node of a region is alive.
+    pub fn hears(&self, region: &str) -> bool {
+        self.nodes.iter().any(|node| node.region == region && node.is_member() && node.alive)
     }
 
     pub fn region_state(&self, name: &str) -> Option<&RegionState> {

@@ -77,6 +77,7 @@ pub struct Triggers {
 }
 
 open_enum! {
+    /// Other regions report a trigger as `Stopped` while they hear no node of its region.
     pub enum TriggerState {
         Active = "Active",
         Paused = "Paused",
@@ -84,6 +85,7 @@ open_enum! {
         NoStream = "NoStream",
         NoTable = "NoTable",
         BadFilter = "BadFilter",
+        Stopped = "Stopped",
     }
 }
 

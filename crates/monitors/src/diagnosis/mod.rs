@@ -2,4 +2,4 @@
 
 pub mod hot_keys;
 pub mod requests;
-mod window;
+pub mod window;

@@ -126,11 +126,14 @@ pub async fn status(node: &Node) -> ClusterStatus {
         node: id.0,
         error,
     });
+    let outage = super::readiness::outage(node);
     ClusterStatus {
+        unavailable_tables: outage.tables,
+        stopped_plans: outage.plans,
         backups: meridian_backup::plans::protection::list(node),
         backup_plans: meridian_backup::plans::checks::list(&node.plans),
         archive_failures: archive_failures.collect(),
-        triggers,
+        triggers: [triggers, outage.triggers].concat(),
         incomplete_regions: incomplete_regions(node),
         stalled_operations: super::operations::stalled_operations(node),
         cluster_id: global.cluster().map(|cluster| cluster.id.clone()),

@@ -5,6 +5,7 @@ pub mod health;
 pub mod inspect;
 pub mod operations;
 pub mod partitions;
+pub mod readiness;
 pub mod regions;
 mod rewinds;
 pub mod rpo_limit;
@@ -89,6 +90,9 @@ impl AdminBackend for Node {
             }
             AdminCall::Conflicts { table } => list_conflicts(self, &table).await?.to_json(),
             AdminCall::Lag => lags(self).await.to_json(),
+            AdminCall::ReadinessEvidence { node_only } => {
+                readiness::evidence(self, node_only).await.to_json()
+            }
             AdminCall::Tasks => list_tasks(self).to_json(),
             AdminCall::Top => self.recent_requests.top(self).to_json(),
             AdminCall::HotKeys { table, index } => {

@@ -15,6 +15,7 @@ use meridian_partition::ConflictRecord;
 use meridian_placement::planner::passes::global_voters;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
+use meridian_replication::replication_status::RegionReplicationStatus;
 use meridian_replication::watch::{holders, lag_ms};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -126,7 +127,10 @@ fn describe_conflict(node: &Node, table: &str, id: TableId, record: &ConflictRec
 /// How far this region is behind the others: the age of the newest closed version that holds
 /// over a whole table.
 pub async fn lags(node: &Node) -> Lags {
-    let replication_status = node.replication.standing_of(&node.options.region).await;
+    lags_in(node, &node.replication.standing_of(&node.options.region).await)
+}
+
+pub(super) fn lags_in(node: &Node, replication_status: &RegionReplicationStatus) -> Lags {
     let now_ms = node.options.clock.now_ms();
     let lags = replication_status.origins().into_iter().map(|(table, region)| {
         let received = replication_status.received_of(table);

@@ -23,12 +23,14 @@ use meridian_base::TableId;
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_control::replica_settings::ReadOverride;
 use meridian_control::table::{BillingMode, IndexStatus, OnDemandMaximum, Throughput};
+use meridian_monitors::diagnosis::window::Window;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::throughput_buckets::{Access, Lease, Limit, Milli};
 use meridian_wire::arn::{index_arn, table_arn};
+use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The limit of a table or index with this billing mode and these settings.
 fn limit(
@@ -81,9 +83,13 @@ fn overridden(limit: Option<Limit>, own: Option<ReadOverride>, access: Access) -
     }
 }
 
+/// Capacity units, by table or index.
+type Units = BTreeMap<(TableId, Access), f64>;
+
 pub struct ThroughputLimits {
     node: Arc<NodeContext>,
     tokens_ahead: TokensAhead,
+    consumed: Mutex<Window<Units>>,
 }
 
 impl Deref for ThroughputLimits {
@@ -96,7 +102,7 @@ impl Deref for ThroughputLimits {
 
 impl ThroughputLimits {
     pub fn new(node: Arc<NodeContext>) -> Self {
-        ThroughputLimits { node, tokens_ahead: TokensAhead::default() }
+        ThroughputLimits { node, tokens_ahead: TokensAhead::default(), consumed: Mutex::default() }
     }
 
     /// Lets a request on a table, or on a global index of it, through, or refuses it.
@@ -169,15 +175,45 @@ impl ThroughputLimits {
         let used = used();
         if table_limit(table, access, &self.options.region).is_some() {
             let units = used.table + used.local.values().sum::<f64>();
-            self.tokens_ahead.use_up(table.id, access, units);
+            self.use_up(table.id, access, units);
         }
         for (name, units) in &used.global {
             if let Some(index) = table.index(name)
                 && index_limit(table, index, access, &self.options.region).is_some()
             {
-                self.tokens_ahead.use_up(index.id, access, *units);
+                self.use_up(index.id, access, *units);
             }
         }
+    }
+
+    fn use_up(&self, id: TableId, access: Access, units: f64) {
+        self.tokens_ahead.use_up(id, access, units);
+        let mut consumed = self.consumed.lock().expect("no holder panics");
+        *consumed.current().entry((id, access)).or_default() += units;
+    }
+
+    /// The units per second that were charged to each limit in the last 30 to 60 seconds.
+    pub fn consumed_per_s(&self) -> Units {
+        let mut consumed = self.consumed.lock().expect("no holder panics");
+        let (periods, window_ms) = consumed.read();
+        let (seconds, mut rates) = ((window_ms as f64 / 1000.0).max(1.0), Units::new());
+        for (key, units) in periods.flatten() {
+            *rates.entry(*key).or_default() += *units / seconds;
+        }
+        rates
+    }
+
+    /// The limits of a table and of its indexes in this region, in units per second.
+    pub fn rates_of(&self, table: &TableRecord) -> Vec<(TableId, Access, u64)> {
+        let (region, mut rates) = (&self.options.region, Vec::new());
+        for access in [Access::Read, Access::Write] {
+            rates.extend(table_limit(table, access, region).map(|it| (table.id, access, it.rate)));
+            for index in &table.indexes {
+                let limit = index_limit(table, index, access, region);
+                rates.extend(limit.map(|it| (index.id, access, it.rate)));
+            }
+        }
+        rates
     }
 
     /// Asks the bucket; none where it gives no answer.

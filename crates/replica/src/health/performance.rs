@@ -33,6 +33,7 @@ struct State {
     peers: BTreeMap<NodeId, (rt::Instant, NodeReport)>,
     other_regions: BTreeMap<String, (rt::Instant, RegionHealth)>,
     lag_ms: BTreeMap<u16, u64>,
+    cores_used: Option<f64>,
     /// These do not expire, because a silent node still stores data with the keys that it had.
     named_keys: BTreeMap<NodeId, Option<Vec<String>>>,
 }
@@ -95,6 +96,15 @@ impl Performance {
     /// The greatest lag from each origin region.
     pub fn lag_ms(&self) -> BTreeMap<u16, u64> {
         self.state().lag_ms.clone()
+    }
+
+    pub fn record_cores_used(&self, cores: f64) {
+        self.state().cores_used = Some(cores);
+    }
+
+    /// The average CPU load of this process in the last minute, if it is measured.
+    pub fn cores_used(&self) -> Option<f64> {
+        self.state().cores_used
     }
 
     /// The recent reports of the other nodes of this region.

@@ -85,6 +85,9 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "comparisons"] => AdminCall::Comparisons { keys: query.flag("keys")? },
         ["admin", "operations"] => AdminCall::Operations,
         ["admin", "lag"] => AdminCall::Lag,
+        ["admin", "readiness"] => {
+            AdminCall::ReadinessEvidence { node_only: query.flag("node_only")? }
+        }
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "top"] => AdminCall::Top,
         ["admin", "hot-keys", table] => {

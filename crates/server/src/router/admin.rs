@@ -39,12 +39,24 @@ impl RouterAdmin {
         status.leave_after_ms = Some(self.shared.config.leave_after.as_millis() as u64);
         status.leave_refused_after_ms = Some(self.shared.config.leave_refused_after_ms());
         status.nodes = self.shared.nodes().iter().map(|node| self.node_status(node)).collect();
+        self.add_tables(&mut status);
         let paths = self.shared.paths.lock().unwrap_or_else(PoisonError::into_inner);
         for (region, path) in status.regions.iter_mut().zip(paths.iter()) {
             region.slow_path = path.is_slow();
             region.round_trip_ms = path.round_trip.map(milliseconds);
         }
         status
+    }
+
+    fn add_tables(&self, status: &mut RouterStatus) {
+        let healthy = (0..status.regions.len()).filter(|at| status.regions[*at].healthy);
+        let (healthy, tables) = (Vec::from_iter(healthy), self.shared.tables());
+        for (at, region) in status.regions.iter_mut().enumerate() {
+            region.knows_tables = Some(tables.is_listed(at));
+            if !region.healthy {
+                region.unreachable_tables = tables.lacking_in(at, &healthy);
+            }
+        }
     }
 
     fn node_status(&self, node: &Node) -> RoutedNode {

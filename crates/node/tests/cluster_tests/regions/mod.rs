@@ -11,6 +11,7 @@ pub(crate) mod lost_quorum;
 mod namesakes;
 pub(crate) mod notices;
 mod operations;
+mod readiness;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
 pub(crate) mod silence;

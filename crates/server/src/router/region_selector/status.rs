@@ -38,8 +38,24 @@ impl RegionSelector {
             declined_returns: self.declined_returns,
             notices: self.regions.iter().filter_map(|r| r.notice.clone()).collect(),
             moves: Some(moves.collect()),
+            failover_order: Some(self.failover_order(now).into_iter().map(name).collect()),
             regions: regions.collect(),
             ..RouterStatus::default()
         }
+    }
+
+    /// The regions that could take the traffic if the current one failed, in order.
+    fn failover_order(&self, now: Duration) -> Vec<usize> {
+        // A region that responds now is proven within `leave_after`, and a failover waits for that.
+        let (mut later, then) = (self.clone(), now + self.policy.leave_after);
+        later.discount_stall(self.policy.leave_after, then);
+        let last_resort = self.last_resort(self.regions.len(), now);
+        let mut order = Vec::new();
+        for at in later.next(then).into_iter().chain(later.usable(then)).chain(last_resort) {
+            if !order.contains(&at) {
+                order.push(at);
+            }
+        }
+        order
     }
 }

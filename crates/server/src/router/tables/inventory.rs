@@ -4,6 +4,7 @@
 //!
 //! Tested below.
 
+use meridian_control::strong::WITNESS_SUFFIX;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -115,6 +116,20 @@ impl Inventory {
 
     pub(in crate::router) fn names(&self, region: usize) -> BTreeSet<String> {
         self.regions.get(&region).map(|tables| tables.names.clone()).unwrap_or_default()
+    }
+
+    /// Whether a node of the region has listed its tables since the router started.
+    pub(in crate::router) fn is_listed(&self, region: usize) -> bool {
+        self.details(region).is_some()
+    }
+
+    /// The tables of a region that none of `others` has.
+    pub(in crate::router) fn lacking_in(&self, region: usize, others: &[usize]) -> Vec<String> {
+        let mut names = self.names(region);
+        names.retain(|name| {
+            !name.ends_with(WITNESS_SUFFIX) && !others.iter().any(|other| self.has(*other, name))
+        });
+        Vec::from_iter(names)
     }
 
     /// Whether anything has changed since the last call.

@@ -65,6 +65,14 @@ async fn create(router: &Router, table: &str) -> u16 {
 }
 
 #[tokio::test]
+async fn the_status_names_the_tables_that_only_a_silent_region_has() {
+    let mut world = world(|_| ()).await;
+    world.until(|status| status["regions"][1]["knows_tables"] == true).await;
+    lose_a(&mut world).await;
+    world.until(|status| status["regions"][0]["unreachable_tables"] == json!(["local"])).await;
+}
+
+#[tokio::test]
 async fn every_way_to_name_the_table_gets_a_retryable_error() {
     let mut world = world(|_| ()).await;
     assert_eq!(describe(&world.router, "local").await, 400, "no region is unavailable");

@@ -18,6 +18,16 @@ fn an_abandoned_region_takes_over_and_keeps_the_traffic() {
 }
 
 #[test]
+fn the_status_says_where_a_failover_would_go() {
+    let order = |s: &Script| s.choice.status(ms(s.now)).failover_order.unwrap().concat();
+    assert_eq!(order(Script::new().run(200, "abc")), "bc", "not proven yet");
+    assert_eq!(order(Script::settled(false).record("b", Status::Evacuated, 2)), "c");
+    let mut s = after_a_blip(false);
+    assert_eq!(order(&s), "a");
+    assert_eq!(order(s.run(12_000, "abc")), "ca");
+}
+
+#[test]
 fn any_usable_region_comes_first() {
     assert_eq!(after_a_blip(false).run(12_000, "abc").run(14_000, "ac").moved(), [(13_000, "c")]);
 }

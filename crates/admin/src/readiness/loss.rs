@@ -1,0 +1,177 @@
+//! The loss of one region: whether a table accepts writes through a router afterwards, and what that takes.
+//!
+//! Tested by `readiness/tests.rs`.
+
+use super::evidence::{Cluster, Table};
+use super::world::{Obstacle, Path, World};
+use crate::types::{Outlook, ReplicaState, RouterStatus};
+
+pub(super) struct Loss<'e> {
+    pub region: &'e str,
+    pub before: World<'e>,
+    pub after: World<'e>,
+    /// After the region has also been marked Lost.
+    pub marked: World<'e>,
+    /// Whether that happens without an operator.
+    pub is_automatic: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Verdict<'e> {
+    pub outlook: Outlook,
+    pub served_in: Option<&'e str>,
+    pub reason: Option<String>,
+    pub command: Option<String>,
+    /// The table is served again only once the router has left the region.
+    pub waits_for_router: bool,
+}
+
+fn unavailable<'e>(reason: String) -> Verdict<'e> {
+    Verdict { outlook: Outlook::Unavailable, reason: Some(reason), ..Verdict::default() }
+}
+
+fn needs_operator<'e>(served_in: &'e str, reason: String, commands: &[String]) -> Verdict<'e> {
+    let commands = commands.iter().map(String::as_str).filter(|command| !command.is_empty());
+    Verdict {
+        outlook: Outlook::NeedsOperator,
+        served_in: Some(served_in),
+        reason: Some(reason),
+        command: Some(Vec::from_iter(commands).join(" && ")),
+        waits_for_router: false,
+    }
+}
+
+impl<'e> Loss<'e> {
+    pub(super) fn of(cluster: &'e Cluster<'e>, region: &'e str) -> Loss<'e> {
+        let (before, after) =
+            (World::without(cluster, None), World::without(cluster, Some(region)));
+        let (marked, is_automatic) = (after.marked(), after.marks_automatically());
+        Loss { region, before, after, marked, is_automatic }
+    }
+
+    pub(super) fn verdict(&self, router: &RouterStatus, table: &Table<'e>) -> Verdict<'e> {
+        let before = self.before.write(router, table).ok();
+        let (path, obstacle) = match self.after.write(router, table) {
+            Ok(path) => (path, None),
+            Err(obstacle) => match self.marked.write(router, table) {
+                Ok(path) => (path, Some(obstacle)),
+                Err(obstacle) => return self.remedy(obstacle, table),
+            },
+        };
+        if before.is_some_and(|before| table.id_in(before.region) != table.id_in(path.region)) {
+            let region = path.region;
+            return unavailable(format!(
+                "an unrelated table of its name in {region} takes its requests"
+            ));
+        }
+        if let Some(obstacle) = obstacle.filter(|_| !self.is_automatic) {
+            return needs_operator(path.region, self.reason(obstacle), &[self.fail_command()]);
+        }
+        let is_unaffected =
+            obstacle.is_none() && before == Some(path) && !self.votes_in(table, path);
+        Verdict {
+            outlook: if is_unaffected { Outlook::Unaffected } else { Outlook::FailsOver },
+            served_in: Some(path.region),
+            waits_for_router: path.current.is_some() && router.region == self.region,
+            ..Verdict::default()
+        }
+    }
+
+    /// Whether the region may lead partitions of a strong table, which then need an election.
+    fn votes_in(&self, table: &Table<'e>, path: Path<'e>) -> bool {
+        let strong = table.global_in(path.region).filter(|global| global.is_strong);
+        strong.is_some() && table.is_complete_in(self.region)
+    }
+
+    /// Marks the silent regions Lost. Empty if they are already.
+    fn fail_command(&self) -> String {
+        let regions = self.after.unmarked();
+        let mut commands =
+            Vec::from_iter(regions.iter().map(|it| format!("meridian admin region fail {it}")));
+        let has_majority = self.after.has_global_majority();
+        if let Some(first) = commands.first_mut().filter(|_| !has_majority) {
+            first.push_str(" --without-majority");
+            if regions.len() > 1 {
+                first.push_str(" --force");
+            }
+        }
+        // Without a majority, the first command may wait for the others.
+        commands.join(if has_majority { " && " } else { " & " })
+    }
+
+    /// The verdict on a table that marking the region Lost does not restore.
+    fn remedy(&self, obstacle: Obstacle<'e>, table: &Table<'e>) -> Verdict<'e> {
+        let (reason, name) = (self.reason(obstacle), table.name);
+        let fail = if self.is_automatic { String::new() } else { self.fail_command() };
+        let running = |state| {
+            table.regions_with(state).into_iter().find(|region| self.after.is_running(region))
+        };
+        match (obstacle, running(ReplicaState::Active), running(ReplicaState::Creating)) {
+            (Obstacle::Incomplete(_) | Obstacle::WriteRegion(_), None, Some(partial)) => {
+                let reason = format!(
+                    "only the partial replica in {partial} remains, and promoting it gives up the items that it lacks"
+                );
+                needs_operator(
+                    partial,
+                    reason,
+                    &[fail, format!("meridian admin table promote {name}")],
+                )
+            }
+            (Obstacle::Policy(region), ..) => {
+                let waive = format!("meridian admin table waive {name} --in {region}");
+                needs_operator(region, reason, &[waive])
+            }
+            (Obstacle::Frozen(region), ..) => {
+                let failback = format!("meridian admin region failback {region}");
+                needs_operator(region, reason, &[fail, failback])
+            }
+            (Obstacle::NoRegion, ..) if !self.after.has_serving_region() => {
+                let mut regions = self.after.region_names().into_iter();
+                match regions.find(|it| self.after.is_up(it) && table.id_in(it).is_some()) {
+                    Some(standby) => needs_operator(standby, reason, &[self.replace_last(standby)]),
+                    None => unavailable(reason),
+                }
+            }
+            _ => unavailable(reason),
+        }
+    }
+
+    /// Returns a region to service in place of the last one that took traffic. The failback waits for the second command.
+    fn replace_last(&self, standby: &str) -> String {
+        let fail = format!("meridian admin region fail {}", self.region);
+        let replace = format!("meridian admin region failback {standby} & {fail} --force");
+        match self.after.has_global_majority() {
+            true => replace,
+            false => format!("{fail} --without-majority; {replace}"),
+        }
+    }
+
+    fn reason(&self, obstacle: Obstacle<'_>) -> String {
+        match obstacle {
+            Obstacle::NoRegion if !self.after.has_serving_region() => {
+                "no other region takes traffic".to_owned()
+            }
+            Obstacle::NoRegion => "a router has no region to move to".to_owned(),
+            Obstacle::NoCopy => "no running region has a copy of it".to_owned(),
+            Obstacle::NotRouted(region) => format!(
+                "{region} has it, but a router does not list that region, reach it, or know its tables"
+            ),
+            Obstacle::WriteRegion(region) => format!("its write region is {region}"),
+            Obstacle::RpoLimit(region) => {
+                format!(
+                    "it reaches its RPO limit, because no region confirms the writes of {region}"
+                )
+            }
+            Obstacle::Incomplete(region) => format!("its replica in {region} is incomplete"),
+            Obstacle::Frozen(region) => {
+                format!("{region} is Evacuated, and forwards its writes to a region that is down")
+            }
+            Obstacle::StrongQuorum => "its remaining voters are no majority".to_owned(),
+            Obstacle::Quorum(region) => format!("a partition in {region} has no majority"),
+            Obstacle::Policy(region) => {
+                format!("its replica in {region} has not inherited its resource policy")
+            }
+            Obstacle::FullDisks(region) => format!("every node of {region} is short of disk space"),
+        }
+    }
+}
