@@ -20,19 +20,21 @@ pub enum Section {
     Items,
     Requests,
     Replication,
+    Readiness,
     Backups,
     Drills,
     Operations,
     Other,
 }
 
-const NAVIGATION: [(Section, &str, &str); 9] = [
+const NAVIGATION: [(Section, &str, &str); 10] = [
     (Section::Overview, "Overview", "/"),
     (Section::Nodes, "Nodes", "/nodes"),
     (Section::Tables, "Tables", "/tables"),
     (Section::Items, "Items", "/items"),
     (Section::Requests, "Requests", "/requests"),
     (Section::Replication, "Replication", "/replication"),
+    (Section::Readiness, "Readiness", "/readiness"),
     (Section::Backups, "Backups", "/backups"),
     (Section::Drills, "Drills", "/drills"),
     (Section::Operations, "Operations", "/operations"),

@@ -10,6 +10,7 @@ mod listing;
 pub mod nodes;
 pub mod operations;
 pub mod overview;
+pub mod readiness;
 pub mod replication;
 pub mod requests;
 pub mod review;

@@ -26,6 +26,7 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
         "/item/edit" => items::editor::page(visit).await,
         "/partiql" => items::partiql::form(visit),
         "/replication" => pages::replication::page(visit).await,
+        "/readiness" => pages::readiness::page(visit).await,
         "/backups" => backups::page(visit).await,
         "/backups/new" => backups::forms::create(visit),
         "/backups/restore" => backups::forms::restore(visit).await,

@@ -11,6 +11,7 @@ use super::membership::nodes::NodeCommand;
 use super::membership::regions::RegionCommand;
 use super::operations::OperationsCommand;
 use super::partitions::PartitionCommand;
+use super::readiness::ReadinessArgs;
 use super::tables::args::TableCommand;
 use super::triggers::args::TriggerCommand;
 use super::upgrade::UpgradeCommand;
@@ -66,6 +67,8 @@ pub enum AdminCommand {
         #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
         watch: Option<Duration>,
     },
+    /// Predict what would happen to each table if a region were lost now. It injects no fault and changes nothing.
+    Readiness(ReadinessArgs),
     /// Collect status, tasks, metrics and configuration from all nodes and routers into one archive.
     ///
     /// The archive contains no secrets and no items. It does contain addresses, file paths and table names.
@@ -171,6 +174,7 @@ impl AdminCommand {
                 true
             }
             Compare(_) | Operations { .. } | Trigger(_) => true,
+            Readiness(_) => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,

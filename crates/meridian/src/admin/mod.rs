@@ -19,6 +19,7 @@ mod identities;
 mod membership;
 mod operations;
 mod partitions;
+mod readiness;
 mod receipts;
 mod show;
 mod status;
@@ -60,6 +61,13 @@ async fn execute(cluster: Cluster, args: &AdminArgs, shell: &Shell) -> anyhow::R
                 None => status::run(&cluster, check, shell).await,
                 Some(interval) => status::watch::run(cluster, args, shell, *interval, check).await,
             };
+        }
+        AdminCommand::Readiness(readiness) => {
+            anyhow::ensure!(
+                args.in_region.is_none(),
+                "readiness needs the view of every region; omit --in, and name the lost region instead"
+            );
+            return readiness::run(&cluster, readiness, shell).await;
         }
         AdminCommand::DebugBundle { out } => {
             return debug_bundle::run(&cluster, out.as_deref(), shell).await;

@@ -38,7 +38,12 @@ pub(super) async fn run(
             let status = merged(cluster.everywhere(&calls::status()).await?);
             let mut report = Report::default();
             plans::find(&status, &mut report);
-            json!({"backups": status.backups, "plan_findings": finding_rows(&report)})
+            let mut shown =
+                json!({"backups": status.backups, "plan_findings": finding_rows(&report)});
+            if !status.stopped_plans.is_empty() {
+                shown["stopped_plans"] = json!(status.stopped_plans);
+            }
+            shown
         }
         BackupCommand::Copy { number, vault } => copy::run(cluster.only()?, *number, vault).await?,
         BackupCommand::Plan(PlanCommand::Apply { file, yes, dry_run }) => {

@@ -12,8 +12,8 @@ use crate::output;
 use meridian_admin::Body;
 use meridian_admin::health::routers::RouterRow;
 use meridian_admin::health::{
-    Evidence, Finding, NextStep, Report, Runbook, degradation, problems, replicas, replication,
-    routers,
+    Evidence, Finding, NextStep, Report, Runbook, degradation, outage, problems, replicas,
+    replication, routers,
 };
 use meridian_admin::types::ClusterStatus;
 use meridian_drill::Shell;
@@ -82,7 +82,10 @@ impl Status {
         active.iter().for_each(|(fault, _)| problems::injected_fault(fault, &mut report));
         let (answer, evidence) = match views {
             Ok(Views { status: answer, silent, without_lag, lags, evidence }) => {
-                let answer = edit(answer)?;
+                let mut answer = edit(answer)?;
+                for router in routers.iter().filter_map(|(_, status)| status.as_ref().ok()) {
+                    outage::add_regional_tables(&mut answer, router);
+                }
                 silent
                     .iter()
                     .for_each(|region| problems::silent_region(region, &evidence, &mut report));
