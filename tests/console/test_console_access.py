@@ -161,7 +161,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
 
             # A key without operator permissions sees items, but nothing that was polled for others.
             application = signed_in(console.url, writer)
-            for path in "/nodes", "/replication", "/drills", "/report", "/operations":
+            for path in "/nodes", "/replication", "/drills", "/report", "/operations", "/readiness":
                 assert application.get(path).status == 403, path
             assert "Partitions" not in application.get("/table", table="music").text
             saved = application.post("/do/save-item", **music, item='{"id": {"S": "private"}}')
