@@ -146,6 +146,17 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses writes to {{ $labels.table }}, because no other region has acknowledged them within the RPO limit'
           runbook: docs/operations/lost-region.md
+      # The second term spares a cluster of one region.
+      - alert: MeridianRegionLossUnprepared
+        expr: >-
+          min by (lost_region) (meridian_readiness_ready) == 0
+          and on () count(count by (lost_region) (meridian_readiness_ready)) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'If {{ $labels.lost_region }} were lost now, a global table would stay down, at least until an operator acts'
+          runbook: docs/operations/readiness.md
       - alert: MeridianClockWrong
         expr: abs(meridian_clock_ahead_ms) > 250
         for: 1m
