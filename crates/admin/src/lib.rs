@@ -23,8 +23,10 @@ pub mod objectives;
 mod open_enum;
 #[cfg(test)]
 mod openapi;
+pub mod readiness;
 #[cfg(test)]
 mod samples;
+pub mod tool_tables;
 pub mod top;
 pub mod types;
 

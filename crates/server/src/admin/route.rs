@@ -87,6 +87,9 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "drill" | "runs", ..] => drills::reading(path, query)?,
         ["admin", "operations"] => AdminCall::Operations,
         ["admin", "lag"] => AdminCall::Lag,
+        ["admin", "readiness"] => {
+            AdminCall::ReadinessEvidence { node_only: query.flag("node_only")? }
+        }
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "top"] => AdminCall::Top,
         ["admin", "hot-keys", table] => {
