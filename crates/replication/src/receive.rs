@@ -117,7 +117,7 @@ fn better(node: &Replication, batch: &ReplicationBatch) -> Option<NodeId> {
 }
 
 /// Whether clients may have left the origin before these changes arrived. Routers leave a degraded region although
-/// it is neither silent nor Lost.
+/// it is neither silent nor Lost, but they keep sending it the tables of which it is the write region.
 fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
     let global = node.control.global_state();
     let region = global.region_numbered(batch.region.number);
@@ -126,6 +126,7 @@ fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
             RegionStatus::Lost | RegionStatus::Recovering => true,
             RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => {
                 oldest_age(node, batch).is_some_and(|age| node.notices.may_have_stranded(name, age))
+                    && !global.table_by_id(batch.table).is_some_and(|it| it.write_region.is(name))
             }
         })
 }

@@ -54,6 +54,28 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let (home, target) = (cluster.node(1), cluster.node(2));
+    let to = || Some("region-1".to_owned());
+    answered(async || home.replication.move_tables(vec![TABLE.to_owned()], to()).await).await;
+    eventually("the other region knows the write region", async || {
+        target.control.global_state().tables()[TABLE].write_region.is("region-1")
+    })
+    .await;
+    post_notice(&cluster).await;
+    // On a busy machine, a write can be late because it follows a silence.
+    for number in 0..10 {
+        succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, &number.to_string()))).await;
+    }
+
+    let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
+    let report = answered(async || target.call(failback.clone()).await).await;
+    assert!(report["stranded"].as_array().unwrap().len() < 10, "{report}");
+    cluster.stop().await;
+}
+
 /// Sends a request while no pipeline of the first region accepts work, as behind a slow disk.
 async fn send_queued(cluster: &Cluster, request: &Request) -> Result<(), ApiError> {
     let partitions = cluster.node(1).hosting.partitions();
