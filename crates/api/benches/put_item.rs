@@ -194,6 +194,10 @@ impl Backend for Nowhere {
         Err(NOT_HERE.into())
     }
 
+    async fn probe(&self, _: &Arc<TableRecord>, _: usize) -> Result<usize, BackendError> {
+        Err(NOT_HERE)
+    }
+
     async fn write(
         &self,
         _: &Arc<TableRecord>,

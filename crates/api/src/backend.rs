@@ -376,6 +376,14 @@ pub trait Backend: Send + Sync {
         write: Write,
     ) -> Result<WriteOutcome, BackendError>;
 
+    /// Commits an empty log entry in up to `partitions_max` partitions, under the same conditions as a write. Returns
+    /// their number.
+    async fn probe(
+        &self,
+        table: &Arc<TableRecord>,
+        partitions_max: usize,
+    ) -> Result<usize, BackendError>;
+
     async fn get(
         &self,
         table: &Arc<TableRecord>,

@@ -137,6 +137,8 @@ pub enum Feature {
     /// The commands that abort backups, copies, exports, imports and bulk puts or record their progress, and the notes
     /// on stalled operations.
     Cancellation,
+    /// The write that only probes a partition.
+    TableProbes,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -209,6 +211,7 @@ impl Feature {
             Feature::VaultRewrap => FeatureLevel(4),
             Feature::PlanAdoption => FeatureLevel(4),
             Feature::Cancellation => FeatureLevel(4),
+            Feature::TableProbes => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::Rewind => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
@@ -271,6 +274,7 @@ impl Feature {
             Feature::VaultRewrap => "rewrapping the keys of a vault",
             Feature::PlanAdoption => "`adopt` in a backup plan",
             Feature::Cancellation => "cancelling a backup, its copy, an export or an import",
+            Feature::TableProbes => "probing a table",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

@@ -421,6 +421,14 @@ impl Backend for Node {
         self.item_access.write_item(table, Arc::new(write)).await
     }
 
+    async fn probe(
+        &self,
+        table: &Arc<TableRecord>,
+        partitions_max: usize,
+    ) -> Result<usize, BackendError> {
+        self.item_access.probe(table, partitions_max).await
+    }
+
     async fn get(
         &self,
         table: &Arc<TableRecord>,

@@ -8,6 +8,7 @@
 
 use crate::indexes::await_writes;
 use crate::throughput::throughput_limits::ThroughputLimits;
+use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, Consistency};
 use meridian_api::items::capacity::{Consumed, item_read_units};
 use meridian_api::timing;
@@ -16,12 +17,14 @@ use meridian_api::transactions::transact::{
 };
 use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
-use meridian_control::region::{IndexRecord, TableRecord};
-use meridian_model::Key;
+use meridian_control::region::{Catalog, IndexRecord, TableRecord};
+use meridian_model::{AttributeValue, Key};
 use meridian_monitors::diagnosis::hot_keys;
 use meridian_monitors::diagnosis::hot_keys::KeyCounts;
 use meridian_partition::vectors::{SearchPage, SearchRequest};
-use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
+use meridian_partition::{
+    Action, Get, GetOutcome, Page, PageRequest, Returns, Write, WriteOutcome,
+};
 use meridian_replica::admission::{self, Class, Overloaded, Permit};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
@@ -29,8 +32,27 @@ use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
 use meridian_replica::throughput_buckets::Access;
 use meridian_replica::vectors::fan_out;
 use meridian_transactions::Coordinator;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+
+/// The keys that a probe tries in search of different partitions.
+const PROBE_KEYS_MAX: u16 = 256;
+
+/// One key in each of up to `partitions_max` partitions. The candidates are fixed, so that successive probes keep the
+/// same partitions awake, and are spread by their hashes as the keys of clients are.
+fn probe_keys(catalog: &Catalog, table: &TableRecord, partitions_max: usize) -> Vec<Key> {
+    let mut keys = BTreeMap::new();
+    for number in 0..PROBE_KEYS_MAX {
+        let key = Key { partition: AttributeValue::B(number.to_be_bytes().to_vec()), sort: None };
+        let partition = catalog.partition_at(table.id, key.encode().as_bytes());
+        keys.entry(partition.map(|partition| partition.id)).or_insert(key);
+        if keys.len() >= partitions_max.min(table.partitions.len()) {
+            break;
+        }
+    }
+    keys.into_values().collect()
+}
 
 fn is_throttled<T>(result: &Result<T, BackendError>) -> bool {
     matches!(result, Err(BackendError::Exceeded(_) | BackendError::Overloaded))
@@ -114,6 +136,29 @@ impl ItemAccess {
         .await;
         self.account((table.id, Access::Write), key, is_throttled(&result));
         result
+    }
+
+    /// A probe is admitted and routed like a write, but is neither limited by throughput nor accounted for.
+    pub(crate) async fn probe(
+        &self,
+        table: &Arc<TableRecord>,
+        partitions_max: usize,
+    ) -> Result<usize, BackendError> {
+        let keys = probe_keys(&self.catalog(), table, partitions_max);
+        let (count, ids) = (keys.len(), [table.id]);
+        let admitted = self.items.admit_write(Class::Point, &ids, admission::cost(count, 0));
+        let _permit = admitted.await.map_err(overloaded)?;
+        let mut probes = Vec::new();
+        for key in keys {
+            let write =
+                Write { key, action: Action::Probe, condition: None, returns: Returns::default() };
+            let request = ItemRequest::Write(Arc::new(write));
+            probes.push(async move { self.items.in_write_region(table, &request).await });
+        }
+        for result in join_all(probes).await {
+            result.map_err(item_error)?;
+        }
+        Ok(count)
     }
 
     pub async fn get_item(

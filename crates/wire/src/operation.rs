@@ -2,7 +2,7 @@
 //!
 //! Tested below.
 
-/// One of the 66 operations.
+/// One of the 66 operations, or [`Operation::ProbeTable`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
     BatchExecuteStatement,
@@ -71,13 +71,16 @@ pub enum Operation {
     GetRecords,
     GetShardIterator,
     ListStreams,
+    /// Only Meridian has it.
+    ProbeTable,
 }
 
 const DATABASE: &str = "DynamoDB_20120810";
 const STREAMS: &str = "DynamoDBStreams_20120810";
+const MERIDIAN: &str = "Meridian";
 
 impl Operation {
-    /// Every operation.
+    /// Every operation of DynamoDB and DynamoDB Streams.
     pub const ALL: [Operation; 66] = [
         Operation::BatchExecuteStatement,
         Operation::BatchGetItem,
@@ -216,12 +219,14 @@ impl Operation {
             Operation::GetRecords => "GetRecords",
             Operation::GetShardIterator => "GetShardIterator",
             Operation::ListStreams => "ListStreams",
+            Operation::ProbeTable => "ProbeTable",
         }
     }
 
     /// Finds an operation by its name.
     pub fn from_name(name: &str) -> Option<Self> {
-        Operation::ALL.into_iter().find(|operation| operation.name() == name)
+        let mut all = Operation::ALL.into_iter().chain([Operation::ProbeTable]);
+        all.find(|operation| operation.name() == name)
     }
 
     /// Tells whether the operation belongs to DynamoDB Streams.
@@ -235,7 +240,8 @@ impl Operation {
         )
     }
 
-    /// Tells whether the operation reads or writes items; every other one is about tables, backups and settings.
+    /// Tells whether the operation reads or writes items, or is routed as if it did. Every other one is about tables,
+    /// backups and settings.
     pub fn is_about_items(self) -> bool {
         matches!(
             self,
@@ -248,6 +254,7 @@ impl Operation {
                 | Operation::GetItem
                 | Operation::GetRecords
                 | Operation::GetShardIterator
+                | Operation::ProbeTable
                 | Operation::PutItem
                 | Operation::Query
                 | Operation::Scan
@@ -262,14 +269,20 @@ impl Operation {
     pub fn from_target(target: &str) -> Option<Self> {
         let (service, name) = target.split_once('.')?;
         let operation = Operation::from_name(name)?;
-        let wanted = if operation.is_streams() { STREAMS } else { DATABASE };
-        (service == wanted).then_some(operation)
+        (service == operation.service()).then_some(operation)
     }
 
     /// Writes the `X-Amz-Target` header.
     pub fn target(self) -> String {
-        let service = if self.is_streams() { STREAMS } else { DATABASE };
-        format!("{service}.{}", self.name())
+        format!("{}.{}", self.service(), self.name())
+    }
+
+    fn service(self) -> &'static str {
+        match self {
+            Operation::ProbeTable => MERIDIAN,
+            _ if self.is_streams() => STREAMS,
+            _ => DATABASE,
+        }
     }
 }
 
@@ -283,6 +296,7 @@ mod tests {
         for operation in Operation::ALL {
             assert_eq!(Operation::from_target(&operation.target()), Some(operation));
         }
+        assert_eq!(Operation::from_target("Meridian.ProbeTable"), Some(Operation::ProbeTable));
     }
 
     #[test]
@@ -296,6 +310,7 @@ mod tests {
             "DynamoDB_20111205.PutItem",
             "DynamoDBStreams_20120810.PutItem",
             "DynamoDB_20120810.GetRecords",
+            "DynamoDB_20120810.ProbeTable",
             "DynamoDB_20120810.PutItem.x",
         ] {
             assert_eq!(Operation::from_target(target), None, "{target}");

@@ -189,6 +189,7 @@ impl Needs<'_> {
             Operation::DescribeContributorInsights | Operation::UpdateContributorInsights => {
                 self.on(action, table_or_index(fields));
             }
+            Operation::ProbeTable => self.on("DescribeTable", table(fields, "TableName")),
             Operation::CreateTable => self.create_table(fields),
             Operation::UpdateTable => self.update_table(fields),
             Operation::DeleteResourcePolicy

@@ -41,6 +41,7 @@ pub mod list_imports;
 pub mod list_streams;
 pub mod list_tables;
 pub mod list_tags_of_resource;
+pub mod probe_table;
 pub mod put_item;
 pub mod put_resource_policy;
 pub mod query;

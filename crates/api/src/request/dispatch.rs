@@ -168,6 +168,7 @@ async fn run(
         Operation::ListTables => Ok(ops::list_tables::run(backend, fields)),
         Operation::ListTagsOfResource => ops::list_tags_of_resource::run(backend, fields),
         Operation::PutItem => ops::put_item::run(backend, fields).await,
+        Operation::ProbeTable => ops::probe_table::run(backend, fields).await,
         Operation::PutResourcePolicy => ops::put_resource_policy::run(backend, fields).await,
         Operation::Query => ops::query::run(backend, fields).await,
         Operation::RestoreTableFromBackup => {

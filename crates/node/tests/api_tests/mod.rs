@@ -10,6 +10,7 @@ mod job_levels;
 mod jobs;
 mod legacy;
 mod partiql;
+mod probes;
 mod streams;
 mod tables;
 

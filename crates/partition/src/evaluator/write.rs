@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - A failed condition, a rejected request and a write that changes nothing store nothing.
+//! - A probe is refused whenever every write would be, and is otherwise answered by a commit.
 //! - In a multi-region table, a put or update is stored even if it changes nothing. Its version
 //!   must beat an older concurrent write from another region, which would otherwise silently undo
 //!   what was acknowledged here. A delete of a missing item is stored only if it has a token
@@ -83,6 +84,10 @@ impl Evaluator {
         if self.is_over_limit(now_ms) {
             return Ok(Evaluated::OverLimit);
         }
+        if matches!(write.action, Action::Probe) {
+            let outcome = WriteOutcome::Done(Done::default());
+            return Ok(Evaluated::Write { outcome, sequence: self.log_commit_time() });
+        }
         if self.transactions.holds(&key) {
             let outcome = WriteOutcome::Conflict;
             return Ok(Evaluated::Answer { outcome, after: self.pending() });
@@ -130,7 +135,7 @@ impl Evaluator {
         // A plain put or delete need not know what it replaces.
         let wanted = match &write.action {
             Action::Update(_) | Action::UpdateExisting(_) | Action::Replace(_) => true,
-            Action::Put(_) | Action::Delete | Action::Check => {
+            Action::Put(_) | Action::Delete | Action::Check | Action::Probe => {
                 write.condition.is_some() || write.returns.old || self.needs_items()
             }
         };
@@ -146,7 +151,7 @@ impl Evaluator {
     fn after(&self, write: &Write, before: &Before) -> Result<Option<After>, Refusal> {
         match &write.action {
             Action::Delete => Ok(None),
-            Action::Check => Ok(before.state.as_ref().and_then(|state| {
+            Action::Check | Action::Probe => Ok(before.state.as_ref().and_then(|state| {
                 let image = state.image.clone()?;
                 Some(After { image, bytes: before.bytes, item: before.item.clone() })
             })),

@@ -46,6 +46,7 @@ impl Write {
             }
             Action::Delete => out.push(2),
             Action::Check => out.push(4),
+            Action::Probe => out.push(6),
             Action::Replace(replacement) => {
                 out.push(5);
                 put_item(&mut out, replacement.item.as_ref());
@@ -73,6 +74,7 @@ impl Write {
                 1 => Action::Update(read_update(&mut reader)?),
                 2 => Action::Delete,
                 4 => Action::Check,
+                6 => Action::Probe,
                 5 => Action::Replace(Box::new(Replacement {
                     item: read_item(&mut reader)?,
                     version: reader.version()?,

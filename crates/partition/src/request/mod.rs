@@ -40,6 +40,9 @@ pub enum Action {
     Check,
     /// A put or delete whose condition fails if the item was written again. Requires `Feature::Rewind`.
     Replace(Box<Replacement>),
+    /// Commits a batch that changes nothing. The key only selects the partition. Never in a transaction, and requires
+    /// `Feature::TableProbes`.
+    Probe,
 }
 
 /// The state that replaces one particular write.
@@ -59,7 +62,11 @@ impl Action {
         match self {
             Action::Put(item) => Some(item),
             Action::Replace(replacement) => replacement.item.as_ref(),
-            Action::Update(_) | Action::UpdateExisting(_) | Action::Delete | Action::Check => None,
+            Action::Update(_)
+            | Action::UpdateExisting(_)
+            | Action::Delete
+            | Action::Check
+            | Action::Probe => None,
         }
     }
 }

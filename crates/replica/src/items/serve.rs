@@ -205,7 +205,7 @@ impl Items {
         let guard = self.guard(hosted, request).await?;
         match on_replica(hosted, request, guard).await {
             Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
-            Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted)),
+            Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted, request)),
             answer => answer,
         }
     }
@@ -240,11 +240,13 @@ impl Items {
 
     /// A leader that has had no chance to be acknowledged makes the sender wait instead. One that is falling asleep
     /// has stopped announcing closed timestamps.
-    fn rpo_refusal(&self, hosted: &HostedPartition) -> Refused {
+    fn rpo_refusal(&self, hosted: &HostedPartition, request: &ItemRequest) -> Refused {
         if hosted.rpo_gate.is_in_grace_period() || hosted.sleep_state.is_falling_asleep() {
             return Refused::Retry;
         }
-        if let Some(table) = self.catalog().table_by_id(hosted.spec.table) {
+        if !request.is_probe()
+            && let Some(table) = self.catalog().table_by_id(hosted.spec.table)
+        {
             rpo_gate::refusals(&table.name).increment(1);
         }
         Refused::RpoLimit

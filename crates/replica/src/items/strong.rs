@@ -185,7 +185,9 @@ impl Items {
             _ => (None, false),
         };
         hosted.load.note(request);
-        strong.note_write(region);
+        if !request.is_probe() {
+            strong.note_write(region);
+        }
         let guard = Some(Guard { job: fencing::job_token(), ..Guard::default() });
         let written =
             strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, guard)).await;

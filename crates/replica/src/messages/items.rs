@@ -110,6 +110,11 @@ impl ItemRequest {
         self.is_fenceable() && !self.reads()
     }
 
+    /// Whether it is a write that only tests the partition, and so does not count as traffic.
+    pub fn is_probe(&self) -> bool {
+        matches!(self, ItemRequest::Write(write) if matches!(write.action, Action::Probe))
+    }
+
     /// Whether a leader that is short of disk refuses it. A prepared transaction completes: its intents would block
     /// their items, and later overwrite what another region has written meanwhile.
     pub fn needs_disk_space(&self) -> bool {

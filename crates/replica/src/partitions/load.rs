@@ -26,6 +26,9 @@ impl Load {
     }
 
     pub(crate) fn note(&self, request: &ItemRequest) {
+        if request.is_probe() {
+            return;
+        }
         if request.is_client_write() {
             self.client_writes.fetch_add(1, Ordering::Relaxed);
         }

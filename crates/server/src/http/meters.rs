@@ -1,6 +1,7 @@
 //! Operation counters and timers, which are looked up once instead of for each request.
 
 use http::StatusCode;
+use meridian_wire::Operation;
 use metrics::{Counter, Histogram, counter, histogram};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,9 +61,12 @@ impl Meters {
         self.unencrypted.increment(1);
     }
 
-    /// Notes an answered request.
+    /// Notes an answered request. Probes are not traffic.
     pub(super) fn note(&self, target: &str, status: StatusCode, took: Duration) {
         let operation = target.rsplit_once('.').map_or("", |(_, operation)| operation);
+        if operation == Operation::ProbeTable.name() {
+            return;
+        }
         let meter = self.known.get(operation).unwrap_or(&self.other);
         if status.is_success() {
             meter.ok.increment(1);

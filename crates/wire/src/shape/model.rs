@@ -1,7 +1,7 @@
 //! The shapes of every request, from the checked-in data file.
 //!
 //! `data/model.txt` is derived from the public service model by `data/derive.py`; it is embedded,
-//! and parsed once, at the first request.
+//! and parsed once, at the first request. `data/extensions.txt` adds Meridian's own operations.
 //!
 //! # Invariants
 //!
@@ -86,7 +86,8 @@ pub struct Model {
     inputs: BTreeMap<Operation, ShapeId>,
 }
 
-const DATA: &str = include_str!("../../data/model.txt");
+const DATA: &str =
+    concat!(include_str!("../../data/model.txt"), include_str!("../../data/extensions.txt"));
 
 impl Model {
     /// Returns the model, parsed at the first call.
@@ -193,7 +194,7 @@ mod tests {
     #[test]
     fn every_operation_has_a_structure() {
         let model = Model::get();
-        for operation in Operation::ALL {
+        for operation in Operation::ALL.into_iter().chain([Operation::ProbeTable]) {
             let input = model.shape(model.input(operation));
             assert!(matches!(input, Shape::Structure(_)), "{operation:?}");
         }

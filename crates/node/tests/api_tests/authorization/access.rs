@@ -137,6 +137,17 @@ async fn a_tenant_reaches_no_item_of_another_one_by_any_operation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_probe_needs_only_the_permission_to_describe_its_table() {
+    let (served, body) = (shared().await, r#"{"TableName":"shared"}"#);
+    let describer = r#"{"Version":"2012-10-17","Statement":[
+        {"Effect":"Allow","Action":"dynamodb:DescribeTable","Resource":"*"}]}"#;
+    ask_as(&served, &sender("carol", Some(describer)), Operation::ProbeTable, body).await.unwrap();
+    let denied = ask_as(&served, &sender("alice", Some(TENANT)), Operation::ProbeTable, body).await;
+    assert!(refusal(denied, body).contains("dynamodb:DescribeTable"));
+    served.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_reads_and_writes_its_own_items() {
     let served = shared().await;
     let alice = sender("alice", Some(TENANT));

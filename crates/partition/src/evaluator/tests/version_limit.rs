@@ -3,7 +3,7 @@
 use crate::evaluator::due_items;
 use crate::testing::{Leader, delete, item, number, put, update};
 use crate::transact::{Place, Token, Transact, TransactAnswer, TransactId, TransactRef};
-use crate::{Evaluated, Write};
+use crate::{Action, Evaluated, Write};
 use meridian_base::{Hlc, PartitionId, RegionId, TableId};
 
 const LIMIT_MS: u64 = 6_000;
@@ -28,6 +28,22 @@ fn step(leader: &mut Leader, step: Transact) -> Option<TransactAnswer> {
         Evaluated::OverLimit => None,
         other => panic!("not evaluated: {other:?}"),
     }
+}
+
+#[test]
+fn a_probe_commits_without_a_change_and_is_refused_like_a_write() {
+    let (mut leader, probe) = (limited(), Write { action: Action::Probe, ..delete(1) });
+    leader.now_ms = LIMIT_MS - 1;
+    leader.done(&put(1, "kept"));
+    leader.flush();
+    let stamped = |leader: &Leader| (leader.evaluator.position, leader.evaluator.last);
+    let before = stamped(&leader);
+    assert!(matches!(leader.write(&probe), Evaluated::Write { .. }));
+    let sealed = leader.seal().unwrap();
+    leader.commit(&sealed);
+    assert_eq!((stamped(&leader), leader.get(1)), (before, Some(item(1, "kept"))));
+    leader.now_ms = LIMIT_MS;
+    assert_eq!(leader.write(&probe), Evaluated::OverLimit);
 }
 
 #[test]

@@ -97,6 +97,7 @@ fn writes() -> Vec<Write> {
             version: version(),
             is_of_delete: true,
         }))),
+        write(Action::Probe),
     ]
 }
 
@@ -221,6 +222,12 @@ fn item_requests_match_their_samples() {
 }
 
 #[test]
+fn a_probe_is_fenced_and_needs_disk_space_like_a_put() {
+    let probe = ItemRequest::Write(Arc::new(write(Action::Probe)));
+    assert!(probe.is_client_write() && probe.needs_disk_space() && !probe.only_deletes());
+}
+
+#[test]
 fn fencing_tokens_match_their_sample() {
     let tokens: Tokens = "eu-west-1=3,us-east-1=7".parse().unwrap();
     let get = ItemRequest::Get(Get { key: key() }, false);
@@ -280,6 +287,7 @@ fn every_item_request_has_a_sample() {
         Action::Delete,
         Action::Check,
         Action::Replace(_),
+        Action::Probe,
     );
     assert_every_variant!(
         transaction_steps(),

@@ -43,6 +43,8 @@ async fn item_requests_follow_the_write_region_with_its_token() {
     let world = routed(json!([route("orders", false), route("moving", true)])).await;
     await_share(&world, 100).await;
     assert_eq!(call(&world, Operation::PutItem, put("orders")).await, "200 b");
+    let probe = json!({"TableName": "orders"});
+    assert_eq!(call(&world, Operation::ProbeTable, probe).await, "200 b");
     let tokens = |node: &FakeNode| node.script.tokens.lock().unwrap().clone();
     assert!(world.nodes[2..].iter().any(|node| tokens(node) == "table/orders=5"));
     let keys = json!({"Keys": [{"id": {"S": "x"}}]});
