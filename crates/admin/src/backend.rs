@@ -79,6 +79,11 @@ pub enum AdminCall {
     },
     /// The notices of a router, which the node adds to those that it keeps.
     Notices(Notices),
+    /// The stranded writes of a region that have arrived since a time, by table.
+    StrandedTables {
+        region: String,
+        since_ms: u64,
+    },
     /// The recorded conflicts of a table.
     Conflicts {
         /// Name of the table.
@@ -380,6 +385,7 @@ impl AdminCall {
             | AdminCall::Tasks
             | AdminCall::Top
             | AdminCall::HotKeys { .. }
+            | AdminCall::StrandedTables { .. }
             | AdminCall::Replicas { .. }
             | AdminCall::Partitions { .. }
             | AdminCall::Digest { .. }

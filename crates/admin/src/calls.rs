@@ -147,6 +147,8 @@ routes! {
     fail_region(region): POST "/admin/region/{region}/fail", FailRequest => RegionFailed;
     /// Returns a region to service, and lists its stranded writes.
     fail_back_region(region): POST "/admin/region/{region}/restore", FailbackRequest => Failback;
+    /// The stranded writes of a region that other regions have received, summarized by table.
+    stranded_tables(region): GET "/admin/region/{region}/stranded", StrandedQuery => StrandedTables;
     /// Hands traffic over to an Active region, for a router that prefers it.
     hand_over(region): POST "/admin/region/{region}/handover", HandoverRequest => HandedOver;
     /// Adds or rebuilds a region from the nodes that have contacted this one.

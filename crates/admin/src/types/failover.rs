@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-requests!(FailRequest, EvacuateRequest, FailbackRequest, HandoverRequest);
-responses!(RegionFailed, Evacuation, Failback, HandedOver);
+requests!(FailRequest, EvacuateRequest, FailbackRequest, HandoverRequest, StrandedQuery);
+responses!(RegionFailed, Evacuation, Failback, HandedOver, StrandedTables);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -130,6 +130,57 @@ pub struct StrandedWrite {
     /// When it reached another region. Absent before 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_ms: Option<u64>,
+}
+
+impl StrandedWrite {
+    /// The time of its version, since the Unix epoch.
+    pub fn written_ms(&self) -> Option<u64> {
+        self.version.split_once(':')?.0.parse().ok()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StrandedQuery {
+    /// Omits the writes that arrived earlier, since the Unix epoch.
+    pub since_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StrandedTables {
+    /// By name. Tables without stranded writes are omitted.
+    pub tables: BTreeMap<String, StrandedSpan>,
+}
+
+/// The number and the times of some stranded writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StrandedSpan {
+    pub writes: u64,
+    /// The times of their versions, since the Unix epoch.
+    pub oldest_ms: Option<u64>,
+    pub newest_ms: Option<u64>,
+    /// The longest time that one took to reach another region.
+    pub delay_ms_max: Option<u64>,
+}
+
+impl StrandedSpan {
+    pub fn add(&mut self, written_ms: Option<u64>, found_ms: Option<u64>) {
+        self.writes += 1;
+        self.oldest_ms = self.oldest_ms.into_iter().chain(written_ms).min();
+        self.newest_ms = self.newest_ms.max(written_ms);
+        let delay_ms = found_ms.zip(written_ms).map(|(found, at)| found.saturating_sub(at));
+        self.delay_ms_max = self.delay_ms_max.max(delay_ms);
+    }
+
+    /// The RPO of a region that was lost at `lost_ms`. A region that routers have left can still replicate, and no
+    /// write was at risk for longer than it travelled.
+    pub fn rpo_ms(&self, lost_ms: u64) -> u64 {
+        let newest_ms = self.newest_ms.map_or(lost_ms, |newest| newest.max(lost_ms));
+        let span_ms = self.oldest_ms.map_or(0, |oldest| newest_ms.saturating_sub(oldest));
+        span_ms.min(self.delay_ms_max.unwrap_or(u64::MAX))
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

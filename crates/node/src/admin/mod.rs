@@ -88,6 +88,9 @@ impl AdminBackend for Node {
                 self.regions.region_add_and_fill(&region, rebuild, tables).await?.to_json()
             }
             AdminCall::Conflicts { table } => list_conflicts(self, &table).await?.to_json(),
+            AdminCall::StrandedTables { region, since_ms } => {
+                self.replication.stranded_tables(&region, since_ms).await?.to_json()
+            }
             AdminCall::Lag => lags(self).await.to_json(),
             AdminCall::Tasks => list_tasks(self).to_json(),
             AdminCall::Top => self.recent_requests.top(self).to_json(),

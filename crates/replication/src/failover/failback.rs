@@ -21,7 +21,7 @@ use crate::operations::take_over;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{Failback, RegionState};
+use meridian_admin::types::{Failback, RegionState, StrandedTables};
 use meridian_base::{Hlc, PartitionId, Position, TableId, boxed};
 use meridian_control::global::operations::{self, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, Expected, GlobalState, RegionStatus};
@@ -184,6 +184,23 @@ impl Replication {
             handover: Some(recorded_handover(operation)),
             ..listed
         })
+    }
+
+    /// Summarizes the stranded writes of a region that have arrived since a time. It changes nothing and shows no key.
+    #[boxed]
+    pub async fn stranded_tables(
+        &self,
+        region: &str,
+        since_ms: u64,
+    ) -> Result<StrandedTables, AdminError> {
+        let tables = shared_tables(&self.control.global_state(), region).into_keys().collect();
+        let mut listed = StrandedTables::default();
+        let (stranded, _) = self.stranded_of(region, &tables, since_ms).await?;
+        for write in stranded {
+            let (written_ms, found_ms) = (write.written_ms(), write.found_ms);
+            listed.tables.entry(write.table).or_default().add(written_ms, found_ms);
+        }
+        Ok(listed)
     }
 
     /// A response without the outcome of the handover.

@@ -114,6 +114,10 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         }
         ["admin", "rewind", id] => AdminCall::RewindProgress { id: id.to_owned() },
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
+        ["admin", "region", region, "stranded"] => AdminCall::StrandedTables {
+            region: region.to_owned(),
+            since_ms: query.number("since_ms")?.unwrap_or(0),
+        },
         ["admin", "conflicts", table] => AdminCall::Conflicts { table: table.to_owned() },
         ["admin", "digest", table] => {
             AdminCall::Digest { table: table.to_owned(), partition: query.number("partition")? }

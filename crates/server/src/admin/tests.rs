@@ -134,6 +134,10 @@ async fn calls_reach_the_backend() {
         ("/admin/replicas/t", AdminCall::Replicas { table: "t".to_owned() }),
         ("/admin/archive", AdminCall::Archived),
         ("/admin/restoring/t", AdminCall::Restoring { table: "t".to_owned() }),
+        (
+            "/admin/region/r/stranded?since_ms=5",
+            AdminCall::StrandedTables { region: "r".to_owned(), since_ms: 5 },
+        ),
         ("/admin/conflicts/a%2Eb", AdminCall::Conflicts { table: "a.b".to_owned() }),
         (
             "/admin/digest/t?partition=17",

@@ -50,6 +50,9 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
     let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     let report = answered(async || target.call(failback.clone()).await).await;
     assert_eq!(report["stranded"][0]["key"], json!({"pk": {"S": "late"}}), "{report}");
+    let summary = AdminCall::StrandedTables { region: "region-1".into(), since_ms: 0 };
+    let summary = answered(async || target.call(summary.clone()).await).await;
+    assert_eq!(summary["tables"][TABLE]["writes"], 1, "{summary}");
     eventually("the notice is void", async || listed().await == json!([])).await;
     cluster.stop().await;
 }
