@@ -172,11 +172,26 @@ async fn a_missed_objective_is_the_verdict_only_if_nothing_else_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_stays_down_misses_the_objective_that_the_drills_table_meets() {
+    let (report, page, _) = drilled(Plant::StuckTable, "run @/hole.toml --rto-max 2s").await;
+    assert_eq!(report["verdict"], "objective_missed", "{report}");
+    let table = |name: &str| {
+        report["tables"].as_array().unwrap().iter().find(|one| one["table"] == name).unwrap()
+    };
+    let (carts, orders, regional) = (table("carts"), table("orders"), table("regional"));
+    assert!(number(orders, "rto_ms") >= 2_500.0 && orders["is_met"] == false, "{orders}");
+    assert!(number(carts, "rto_ms") < number(orders, "rto_ms"), "{report}");
+    assert!(regional["outcome"] == "unavailable" && regional["is_met"].is_null(), "{regional}");
+    assert!(page.contains("Table orders: RTO"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_presets_fall_back_to_faults_without_a_deadline() {
     let (report, page, passed) = drilled(Plant::OldVersion, BLACK_HOLE).await;
     assert!(passed && number(&report["trials"][0], "rpo_writes") >= 3.0, "{report}");
     assert!(page.contains("the blackhole fault has no deadline"), "{page}");
     assert!(page.contains("unavailable while home is down: orders"), "{page}");
+    assert_eq!(report["tables"][0]["outcome"], "not_measured", "{report}");
     for (line, refusal) in [
         ("run @/hole.toml", "set allow_faults = true"),
         ("region-loss --start-node true", "process on this host"),

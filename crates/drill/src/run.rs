@@ -257,7 +257,10 @@ async fn trials(
             Workload::SharedKeys => node_loss::run(stage, number).await,
             Workload::Transactions => transactions::run(stage, number, &mut history).await,
         };
-        let trial = trial.with_context(|| format!("trial {}", number + 1))?;
+        let mut trial = trial.with_context(|| format!("trial {}", number + 1))?;
+        for warning in std::mem::take(&mut trial.warnings) {
+            warn(report, &stage.progress, warning);
+        }
         stage.progress.say(&told(number, &trial));
         stage.progress.reach(u64::from(number + 1) * STEPS_PER_TRIAL + 1);
         report.trials.push(trial);

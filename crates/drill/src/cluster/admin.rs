@@ -135,6 +135,16 @@ impl Admin {
         self.send_within(call, if is_read { QUICK_TIMEOUT } else { SLOW_TIMEOUT }).await
     }
 
+    /// Summarizes the stranded writes of a region, which reads every partition of its tables in the other regions.
+    pub async fn stranded_tables(
+        &self,
+        region: &str,
+        since_ms: u64,
+    ) -> anyhow::Result<types::StrandedTables> {
+        let query = types::StrandedQuery { since_ms: Some(since_ms) };
+        self.send_within(&calls::stranded_tables(region, &query), SLOW_TIMEOUT).await
+    }
+
     async fn send_within<R: Body>(&self, call: &Call<R>, timeout: Duration) -> anyhow::Result<R> {
         self.0.send_within(call, timeout).await.map_err(|error| self.failure(&call.request, error))
     }
@@ -329,7 +339,7 @@ pub fn stranded(listed: &[types::StrandedWrite]) -> Vec<StrandedWrite> {
         table: write.table.clone(),
         key: key_text(&write.key).unwrap_or_default(),
         outcome: write.outcome.clone(),
-        written_ms: write.version.split_once(':').and_then(|(ms, _)| ms.parse().ok()),
+        written_ms: write.written_ms(),
         found_ms: write.found_ms,
     });
     writes.collect()

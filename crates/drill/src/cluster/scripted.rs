@@ -60,6 +60,12 @@ async fn answer(
 
 fn operate(store: &mut BTreeMap<String, Value>, target: &str, body: &Value) -> (u16, Value) {
     let key = |item: &Value| item["pk"]["S"].as_str().unwrap().to_owned();
+    if target.ends_with("ListTables") {
+        return (200, json!({ "TableNames": ["meridian-monitor", "orders"] }));
+    }
+    if target.ends_with("ProbeTable") {
+        return (200, json!({ "PartitionCount": 1 }));
+    }
     if target.ends_with("BatchWriteItem") {
         return write_batch(store, body);
     }

@@ -65,6 +65,8 @@ struct Shared {
 /// What happened since the last poll.
 pub(super) struct News {
     pub(super) outage: Option<Outage>,
+    /// T0 of the outage that is still open.
+    pub(super) open_since: Option<Nanos>,
     pub(super) resolved: Vec<(Write, Resolution)>,
 }
 
@@ -139,11 +141,11 @@ impl Canary {
         let mut state = self.shared.lock();
         let now = self.stop.borrow().unwrap_or_else(|| self.clock.now());
         let outage = state.detector.poll(now, last);
-        let is_open = state.detector.open.is_some();
+        let open_since = state.detector.open.as_ref().map(|open| open.t0);
         self.metrics.set("meridian_monitor_available", f64::from(!state.detector.is_silent(now)));
-        self.metrics.set("meridian_monitor_outage_open", f64::from(is_open));
+        self.metrics.set("meridian_monitor_outage_open", f64::from(open_since.is_some()));
         self.metrics.set("meridian_monitor_stranded_writes", state.ledger.missing() as f64);
-        News { outage, resolved: std::mem::take(&mut state.ledger.resolved) }
+        News { outage, open_since, resolved: std::mem::take(&mut state.ledger.resolved) }
     }
 
     /// Stops sending, and waits for the requests in flight and for a last check of the writes.

@@ -1,5 +1,6 @@
 //! The monitor's Prometheus metrics and the listener that serves them.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,8 +13,9 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use meridian_admin::types::{TableOutcome, TableResult};
 use meridian_client::prometheus::Registry;
-use metrics::{counter, gauge, histogram, with_local_recorder};
+use metrics::{Key, counter, gauge, histogram, with_local_recorder};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -24,6 +26,9 @@ const SECONDS: [f64; 10] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 
 /// Connections that are served at once, and how long each may last.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Tables that have a series of their own.
+const TABLES_MAX: usize = 100;
 
 #[derive(Clone)]
 pub(super) struct Metrics(Arc<Registry>);
@@ -63,6 +68,27 @@ impl Metrics {
 
     pub(super) fn set_for(&self, name: &'static str, region: &str, value: f64) {
         with_local_recorder(&*self.0, || gauge!(name, "region" => region.to_owned()).set(value));
+    }
+
+    /// Replaces the series of the application tables. Those with an objective are kept first, and then the slowest.
+    pub(super) fn set_tables(&self, mut tables: Vec<TableResult>) {
+        tables.retain(|one| one.outcome != TableOutcome::NotMeasured);
+        tables.sort_by_key(|one| {
+            let slowest_first = std::cmp::Reverse(one.rto_ms.unwrap_or(u64::MAX));
+            (one.objective.rto_ms_max.is_none(), slowest_first)
+        });
+        tables.truncate(TABLES_MAX);
+        let kept: BTreeSet<String> = tables.iter().map(|one| one.table.clone()).collect();
+        self.0.set_filter(Arc::new(move |key: &Key| {
+            key.labels().all(|label| label.key() != "table" || kept.contains(label.value()))
+        }));
+        self.0.expire();
+        with_local_recorder(&*self.0, || {
+            for TableResult { table, rto_ms, .. } in tables {
+                gauge!("meridian_monitor_table_rto_seconds", "table" => table)
+                    .set(rto_ms.map_or(f64::NAN, |ms| ms as f64 / 1000.0));
+            }
+        });
     }
 
     /// Serves `/metrics` until the process ends; returns the address that was bound.

@@ -2,11 +2,12 @@
 //!
 //! `canary` sends the requests, `detector` finds outages in their outcomes, `ledger` follows every
 //! acknowledged write to the other regions, and `outage` turns what they found into a report.
+//! `tables` probes the application tables during an outage, and `runs` stores it in the cluster.
 //!
 //! # Invariants
 //!
-//! - It injects nothing and writes only its own keys. Admin endpoints are optional, and only read unless
-//!   `--consistency` is given.
+//! - It injects nothing and writes only its own keys. Admin endpoints are optional; through them it changes only the
+//!   history of runs and, with `--consistency`, its own table.
 //! - Memory and the table are bounded however long it runs.
 //! - The exit status is that of the worst report.
 //!
@@ -18,13 +19,16 @@ mod ledger;
 mod lock_file;
 mod metrics;
 mod outage;
+mod runs;
 mod setup;
+mod tables;
 #[cfg(test)]
 mod tests;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -36,14 +40,15 @@ use crate::cli::args::{Output, Shell};
 use crate::cli::consistency::ConsistencyArgs;
 use crate::cli::durations::span;
 use crate::cli::interrupts::Interrupts;
+use crate::measure::probes::MONITOR_TABLE;
 use crate::report::Verdict;
 use canary::Canary;
 use lock_file::LockFile;
 use metrics::Metrics;
 use outage::Reports;
 
-/// Interval between checks for the end of an outage and for updates on stranded writes.
-const TICK: Duration = Duration::from_millis(250);
+/// Interval between checks for the beginning and the end of an outage, and for updates of its report.
+const TICK: Duration = Duration::from_millis(100);
 
 /// Arguments of `meridian monitor`.
 #[derive(Debug, Clone, Args)]
@@ -58,7 +63,7 @@ pub struct MonitorArgs {
     #[arg(long, value_name = "DIR", default_value = "monitor-report")]
     pub report: PathBuf,
     /// The monitor's global table; created if it does not exist. Monitors can share it.
-    #[arg(long, value_name = "NAME", default_value = "meridian-monitor")]
+    #[arg(long, value_name = "NAME", default_value = MONITOR_TABLE)]
     pub table: String,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
@@ -77,7 +82,8 @@ pub struct MonitorArgs {
     /// Exit with status 3 at the end if an outage had a longer RPO.
     #[arg(long, value_name = "DURATION", value_parser = span)]
     pub rpo_max: Option<Duration>,
-    /// The file that contains the cluster secret, which adds versions and round-trip times to reports
+    /// The file that contains the cluster secret, which gives reports versions, round-trip times and the objectives
+    /// and RPO of application tables, and stores them in the cluster
     /// [default: $MERIDIAN_ADMIN_SECRET_FILE].
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
@@ -145,11 +151,19 @@ async fn watch(
     stop: impl Future<Output = ()>,
 ) -> Reports {
     let mut stop = std::pin::pin!(stop);
-    while tokio::time::timeout(TICK, &mut stop).await.is_err() {
-        reports.record(canary.poll(false), &canary).await;
+    let (inventory, runs) = (Rc::clone(&reports.inventory), Rc::clone(&reports.runs));
+    let follow = async {
+        while tokio::time::timeout(TICK, &mut stop).await.is_err() {
+            reports.record(canary.poll(false), &canary, false).await;
+        }
+    };
+    tokio::select! {
+        () = follow => {}
+        () = inventory.keep_current() => {}
+        () = runs.keep_storing() => {}
     }
     canary.stop().await;
-    reports.record(canary.poll(true), &canary).await;
-    canary.delete_keys().await;
+    reports.record(canary.poll(true), &canary, true).await;
+    tokio::join!(canary.delete_keys(), runs.finish());
     reports
 }

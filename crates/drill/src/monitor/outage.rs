@@ -1,4 +1,5 @@
-//! The report of each outage: written when it is over, and updated when its stranded writes arrive.
+//! The report of each outage: written when it is over, and updated when its stranded writes arrive or its
+//! application tables recover.
 //!
 //! # Invariants
 //!
@@ -9,15 +10,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use meridian_admin::calls;
+use meridian_admin::types::{Run, RunKind};
 use meridian_client::cluster_file::Cluster;
 
 use super::MonitorArgs;
 use super::canary::{Canary, News};
 use super::detector::Outage;
 use super::ledger::Resolution;
+use super::runs::RunStore;
+use super::tables::{Failover, Inventory, OutageTables};
 use crate::cluster::admin::Admin;
 use crate::measure::lag;
 use crate::measure::rpo_rto::{SECOND, percentile};
@@ -26,6 +31,8 @@ use crate::workload::record::{Nanos, Record, Write};
 
 /// Reports that wait for stranded writes; the oldest beyond this is no longer updated.
 const UNSETTLED_MAX: usize = 32;
+/// Outages that are over and whose tables are still probed. The oldest are kept, because they know when those went down.
+const PROBED_OUTAGES_MAX: usize = 2;
 /// The time before an outage from which its replication lag is taken.
 const LAG_PERIOD: Nanos = 60 * SECOND;
 /// Longest wait for the router's list of moves.
@@ -36,6 +43,11 @@ struct Unsettled {
     report: Report,
     t0: Nanos,
     stranded: BTreeSet<Write>,
+    tables: Option<OutageTables>,
+    /// Its position among the outages of this run, from 1.
+    number: u64,
+    /// The fields of its record in the cluster that the report does not determine.
+    run: Run,
 }
 
 /// The reports of one run.
@@ -45,6 +57,10 @@ pub(super) struct Reports {
     unsettled: VecDeque<Unsettled>,
     /// Resolutions of the writes of the outage that is still open.
     early: BTreeMap<Write, Resolution>,
+    /// The application tables of that outage.
+    probed: Option<OutageTables>,
+    pub(super) inventory: Rc<Inventory>,
+    pub(super) runs: Rc<RunStore>,
     pub(super) outages: u64,
     /// The worst so far.
     pub(super) verdict: Verdict,
@@ -52,43 +68,73 @@ pub(super) struct Reports {
 
 impl Reports {
     pub(super) fn new(cluster: Cluster, args: MonitorArgs) -> Reports {
-        let (unsettled, early) = (VecDeque::new(), BTreeMap::new());
-        Reports { cluster, args, unsettled, early, outages: 0, verdict: Verdict::Passed }
+        Reports {
+            inventory: Rc::new(Inventory::new(cluster.clone(), args.table.clone())),
+            runs: Rc::new(RunStore::new(cluster.clone())),
+            cluster,
+            args,
+            unsettled: VecDeque::new(),
+            early: BTreeMap::new(),
+            probed: None,
+            outages: 0,
+            verdict: Verdict::Passed,
+        }
     }
 
-    pub(super) async fn record(&mut self, news: News, canary: &Canary) {
+    pub(super) async fn record(&mut self, news: News, canary: &Canary, is_last: bool) {
+        if let Some(t0) = news.open_since.or(news.outage.as_ref().map(|outage| outage.t0))
+            && self.probed.is_none()
+        {
+            self.probed = self.inventory.probe(canary.clock, t0, self.args.p99_limit);
+        }
         let lost = news.resolved.iter().filter(|one| one.1 == Resolution::Lost).count();
         canary.metrics.add("meridian_monitor_lost_writes_total", lost as u64);
         self.early.extend(news.resolved);
         for mut one in std::mem::take(&mut self.unsettled) {
-            if one.resolve(&mut self.early) {
-                if one.stranded.is_empty() {
-                    let at = seconds(canary.clock.now(), one.t0);
-                    one.report.trials[0]
-                        .marks
-                        .push((at, "last stranded write resolved".to_owned()));
-                }
-                self.publish(&one, "update");
+            let has_resolved = one.resolve(&mut self.early);
+            let trial = &mut one.report.trials[0];
+            if has_resolved && one.stranded.is_empty() {
+                let at = seconds(canary.clock.now(), one.t0);
+                trial.marks.push((at, "last stranded write resolved".to_owned()));
+            }
+            let has_changed = one.tables.as_mut().is_some_and(|it| it.update(trial, is_last));
+            if has_resolved || has_changed {
+                self.publish(&one, "update", canary);
             }
             self.unsettled.push_back(one);
         }
         if let Some(outage) = news.outage {
             let mut one = self.open(&outage, canary).await;
             one.resolve(&mut std::mem::take(&mut self.early));
+            one.tables = self.probed.take();
+            if let Some(tables) = &mut one.tables {
+                let earlier = self.unsettled.iter().filter_map(|other| other.tables.as_ref());
+                let keeps_probing = earlier.filter(|it| it.is_probing).count() < PROBED_OUTAGES_MAX;
+                let failover = self.failover(&outage);
+                one.report.trials[0].tables =
+                    tables.conclude(&self.cluster, failover, keeps_probing);
+            }
             self.outages += 1;
-            self.publish(&one, "outage");
+            self.publish(&one, "outage", canary);
             let trial = &one.report.trials[0].trial;
             canary.metrics.add("meridian_monitor_outages_total", 1);
             canary.metrics.set("meridian_monitor_last_rto_ms", trial.rto_ms.unwrap_or(f64::NAN));
             canary.metrics.set("meridian_monitor_last_rpo_ms", trial.rpo_ms);
             self.unsettled.push_back(one);
         }
-        self.unsettled.retain(|one| !one.stranded.is_empty());
+        self.unsettled.retain(|one| {
+            !one.stranded.is_empty() || one.tables.as_ref().is_some_and(OutageTables::is_pending)
+        });
         self.unsettled.drain(..self.unsettled.len().saturating_sub(UNSETTLED_MAX));
     }
 
-    fn publish(&mut self, one: &Unsettled, what: &str) {
+    fn publish(&mut self, one: &Unsettled, what: &str, canary: &Canary) {
         let report = &one.report;
+        let Run { id, region, began_ms, ended_ms, .. } = one.run.clone();
+        self.runs.add(Run { region, began_ms, ended_ms, ..report.record(&id, RunKind::Outage) });
+        if one.number == self.outages {
+            canary.metrics.set_tables(report.tables());
+        }
         let verdict = match report.write(&one.folder) {
             Ok(()) => report.verdict(),
             Err(error) => {
@@ -138,9 +184,39 @@ impl Reports {
             trials: vec![trial],
             ..Report::default()
         };
-        let folder = self.args.report.join(format!("outage-{stamp}-{:04x}", canary.id));
+        let id = format!("outage-{stamp}-{:04x}", canary.id);
+        let folder = self.args.report.join(&id);
+        let ended = outage.rto.map_or(canary.clock.now(), |rto| outage.t0 + rto);
+        let run = Run {
+            id,
+            region: match self.failover(outage) {
+                Failover::From(region) => Some(region),
+                Failover::None | Failover::Unknown => None,
+            },
+            began_ms: canary.clock.unix_ms(outage.t0),
+            ended_ms: canary.clock.unix_ms(ended),
+            ..Run::default()
+        };
         let stranded = outage.missing.iter().filter_map(Record::write).collect();
-        Unsettled { folder, report, t0: outage.t0, stranded }
+        let number = self.outages + 1;
+        Unsettled { folder, report, t0: outage.t0, stranded, tables: None, number, run }
+    }
+
+    /// Which region the clients left. A move to a region that the router prefers may be a failback, unless writes are
+    /// missing.
+    fn failover(&self, outage: &Outage) -> Failover {
+        let served = || outage.records.iter().filter(|one| one.served() && one.region.is_some());
+        let before = served().take_while(|one| one.ended <= outage.t0).last();
+        let left = match before.zip(served().next_back()) {
+            _ if !outage.missing.is_empty() => outage.missing.first(),
+            Some((before, after)) if before.region < after.region => Some(before),
+            Some((before, after)) if before.region == after.region && outage.rto.is_some() => {
+                return Failover::None;
+            }
+            _ => None,
+        };
+        let name = left.and_then(|record| self.region(record));
+        name.map_or(Failover::Unknown, |name| Failover::From(name.to_owned()))
     }
 
     fn region(&self, record: &Record) -> Option<&str> {
@@ -233,6 +309,7 @@ impl Reports {
                      for replication. The RPO includes them; the counts of writes do not."
                 )
             }),
+            self.inventory.problem(),
         ];
         warnings.into_iter().flatten().collect()
     }

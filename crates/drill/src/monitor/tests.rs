@@ -288,6 +288,11 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
     let reports = watch(canary, Reports::new(cluster, args), script).await;
     let report = stranded();
     assert_eq!(report["verdict"], "objective_missed");
+    let orders = &report["tables"][0];
+    assert_eq!((&orders["table"], &orders["outcome"]), (&json!("orders"), &json!("recovered")));
+    assert!(orders["rto_ms"].as_u64() >= Some(200) && orders["rpo_ms"].is_null(), "{orders}");
+    let series = "meridian_monitor_table_rto_seconds{table=\"orders\"}";
+    assert!(page.text("/metrics").await.unwrap().contains(series) || reports.outages > 1);
     assert_ne!(reports.verdict, Verdict::Passed);
     assert!(report["trials"][0]["rto_ms"].as_f64().unwrap() >= 200.0, "{report}");
 }

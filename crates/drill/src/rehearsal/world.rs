@@ -57,6 +57,8 @@ pub(super) enum Plant {
     Intervention,
     /// Traffic returns to a region that lacks the latest writes.
     NoHandover,
+    /// The table `orders` is in both regions, and stays in the first when the router leaves it.
+    StuckTable,
 }
 
 #[derive(Clone)]
@@ -196,6 +198,7 @@ impl World {
                 self.claims_strong = body["MultiRegionConsistency"] == "STRONG";
                 (200, json!({}))
             }
+            "ProbeTable" => (200, json!({})),
             "DeleteTable" | "ListBackups" | "UpdateContinuousBackups" => (200, json!({})),
             "DescribeTable" => (200, description(self.claims_strong)),
             "PutItem" => self.put(at, body),
@@ -271,6 +274,7 @@ impl World {
         json!({ "Responses": { table: items }, "UnprocessedKeys": {} })
     }
 
+    /// Null for a route that does not exist.
     fn admin(&mut self, at: usize, path: &str, body: &Value) -> Value {
         let (path, _) = path.split_once('?').unwrap_or((path, ""));
         let words: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -292,6 +296,12 @@ impl World {
                 let tables = vec![Table { name: "orders".into(), ..Default::default() }];
                 Tables { tables, ..Default::default() }.to_json()
             }
+            ["admin", "tables"] if self.plant == Plant::StuckTable => {
+                let table = |name: &str| Table { name: name.into(), ..Default::default() };
+                let mut tables = vec![table("carts"), table("orders")];
+                tables.extend((at == 0).then(|| table("regional")));
+                Tables { tables, ..Default::default() }.to_json()
+            }
             ["admin", "tables"] => Tables::default().to_json(),
             ["admin", "faults", verb @ ..] => {
                 if !verb.is_empty() && body["dry_run"] != true && self.plant != Plant::IgnoresFaults
@@ -310,7 +320,7 @@ impl World {
             ["admin", "conflicts", _] => json!({ "conflicts": [] }),
             ["admin", "digest", _] => vec![Digest::default()].to_json(),
             ["admin", "dump", _] => self.dump(at).to_json(),
-            other => panic!("{other:?}"),
+            _ => Value::Null,
         }
     }
 
@@ -510,7 +520,8 @@ async fn answer(
         request.headers().get("x-amz-target").map(|name| name.to_str().unwrap().to_owned());
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    if let Some(table) = body["TableName"].as_str() {
+    let is_probe = target.as_deref().is_some_and(|name| name.ends_with("ProbeTable"));
+    if let Some(table) = body["TableName"].as_str().filter(|_| !is_probe) {
         table.clone_into(&mut lock(&world).table);
     }
     let operation = target.as_deref().and_then(|name| name.rsplit('.').next()).unwrap_or_default();
@@ -525,7 +536,16 @@ async fn answer(
     let (status, answer) = match role {
         Role::Admin(_) if is_old && path.starts_with("/admin/faults") => (404, json!({})),
         Role::Client(at) => serve_client(&world, at, operation, &body).await,
-        Role::Admin(at) => (200, lock(&world).admin(at, &path, &body)),
+        Role::Admin(at) => {
+            let answer = lock(&world).admin(at, &path, &body);
+            if answer.is_null() { (404, json!({})) } else { (200, answer) }
+        }
+        Role::Router if is_probe && is_old => {
+            (400, json!({ "__type": "x#UnknownOperationException" }))
+        }
+        Role::Router if is_probe && body["TableName"] != "carts" => {
+            serve_client(&world, 0, operation, &body).await
+        }
         Role::RouterAdmin => {
             let world = lock(&world);
             (

@@ -66,6 +66,7 @@ pair_p99_ms_beside: The same during a backup and a restore.
 pair_p99_ratio: The second divided by the first.
 pair_beside_s: Duration of that backup and restore, in seconds.
 user_tables: Stranded writes in tables that do not belong to the drill, as the failback lists them. A conflict is one of them that a newer write superseded.
+tables: The worst trial of each application table. Its RTO is the longest time in which it accepted no probe, to within the probe interval. A probe is routed and committed like a write, but changes nothing. Its RPO is the span of its stranded writes, from their versions. An objective is undecided if the interval is too long to tell, or a figure is not measured.
 round_trip: Measured by the nodes on their connections to other regions; the median of both directions.
 throughput: Successful requests a second, by the time at which they completed. Requests are sent at a constant rate, and latency counts from the time at which each was due.";
 
@@ -140,6 +141,9 @@ impl Report {
         names.extend(self.all_measures().into_iter().map(|(name, _)| name));
         names.extend(["regions_equal", "round_trip", "throughput"].map(str::to_owned));
         names.extend((!self.user_tables().is_empty()).then(|| "user_tables".to_owned()));
+        names.extend(
+            self.trials.iter().any(|one| !one.tables.is_empty()).then(|| "tables".to_owned()),
+        );
         let define = |name: String| {
             let text = lines().find_map(|line| line.strip_prefix(&name)?.strip_prefix(": "))?;
             Some((name.clone(), text.to_owned()))

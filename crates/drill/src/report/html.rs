@@ -42,7 +42,8 @@ pub(super) fn page(report: &Report) -> String {
     };
     section("Warnings", list(&report.warnings));
     section("Results and objectives", table(&report.result_rows()));
-    section("Application tables", table(&report.user_table_rows()));
+    let results = table(&report.table_rows()) + &list(&report.table_notes());
+    section("Application tables", results + &table(&report.user_table_rows()));
     if !report.trials.is_empty() {
         section("Timeline", timelines(report));
         section("Trials", overview(report) + &table(&report.trial_rows()));
@@ -129,7 +130,7 @@ fn table(rows: &Rows) -> String {
         for cell in row {
             let class = match cell.as_str() {
                 "met" => " class=\"good\"",
-                "MISSED" | "NO" | "never" => " class=\"bad\"",
+                "MISSED" | "NO" | "never" | "not recovered" => " class=\"bad\"",
                 _ => "",
             };
             let _ = write!(html, "<{element}{class}>{}</{element}>", escape(cell));

@@ -50,6 +50,7 @@ impl Report {
             "environment": self.environment,
             "settings": texts(self.settings.clone()),
             "trials": self.trials.iter().map(|one| trial(one, self.kind())).collect::<Vec<_>>(),
+            "tables": self.worst_tables(),
             "summary": summary.collect::<Map<_, _>>(),
             "definitions": texts(self.definitions()),
         })
@@ -66,6 +67,7 @@ fn trial(one: &TrialReport, kind: Kind) -> Value {
     trial["region"] = json!(one.region);
     trial["measures"] = json!(one.measures);
     trial["user_tables"] = json!(one.user_tables);
+    trial["tables"] = json!(one.tables);
     trial["findings"] = json!(one.problems());
     trial["events"] = events.collect();
     trial

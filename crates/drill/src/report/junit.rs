@@ -1,4 +1,4 @@
-//! The report as JUnit XML: one test case for the run, one for each trial and each objective.
+//! The report as JUnit XML: one test case for the run, one for each trial, objective and judged table.
 //!
 //! The document has a failure or an error exactly if the verdict is not `Passed`.
 
@@ -22,6 +22,10 @@ pub(super) fn document(report: &Report) -> String {
     for check in report.checks().iter().filter(|check| check.met.is_some()) {
         let problem = check.miss().map(|text| ("failure", "objective_missed", text));
         cases.push((format!("objective {}", check.name), problem));
+    }
+    for one in report.worst_tables().into_iter().filter(|one| one.result.is_met.is_some()) {
+        let problem = one.miss.map(|text| ("failure", "objective_missed", text));
+        cases.push((format!("table {}", escape(&one.result.table)), problem));
     }
     let count = |element| cases.iter().flat_map(|case| &case.1).filter(|p| p.0 == element).count();
     let (tests, failures, errors) = (cases.len(), count("failure"), count("error"));

@@ -21,6 +21,7 @@ mod json;
 mod junit;
 mod series;
 mod statement;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -37,6 +38,8 @@ use serde::Serialize;
 pub use environment::Environment;
 pub(crate) use figures::count_of;
 pub use series::{Bucket, LagSample, buckets};
+pub use tables::TableTrial;
+pub(crate) use tables::{TableExposure, TableTerms};
 pub use verdict::{Ending, Objectives, Verdict};
 
 /// The name of the measure and the objective of `--workload`.
@@ -92,6 +95,10 @@ pub struct TrialReport {
     /// The region in which writes were stranded.
     pub region: Option<String>,
     pub user_tables: Vec<UserTable>,
+    /// The result of each application table.
+    pub tables: Vec<TableTrial>,
+    /// Warnings that the drill moves to its report.
+    pub warnings: Vec<String>,
 }
 
 impl TrialReport {

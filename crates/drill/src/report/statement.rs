@@ -50,6 +50,7 @@ impl Report {
             ));
         }
         sentences.extend(self.updates());
+        sentences.extend(self.table_summary());
         sentences.join(" ")
     }
 

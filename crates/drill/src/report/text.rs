@@ -3,6 +3,9 @@
 use super::figures::count_of;
 use super::{Kind, Report};
 
+/// Application tables that the terminal shows.
+const TABLE_ROWS_MAX: usize = 20;
+
 impl Report {
     /// The verdict and the statement, then the results, the trials and every figure.
     pub fn table(&self) -> String {
@@ -14,11 +17,15 @@ impl Report {
         for warning in &self.warnings {
             text += &format!("  warning: {warning}\n");
         }
+        for note in self.table_notes().iter().take(TABLE_ROWS_MAX) {
+            text += &format!("  note: {note}\n");
+        }
         text += &format!("\n{}: {}\n", self.title(), self.conditions().join(", "));
         if !self.trials.is_empty() {
             let tables = [
                 self.result_rows(),
-                self.user_table_rows(),
+                bounded(self.table_rows()),
+                bounded(self.user_table_rows()),
                 self.trial_rows(),
                 self.measure_rows(),
             ];
@@ -39,6 +46,16 @@ impl Report {
         parts.extend(self.seed.map(|seed| format!("seed {seed}")));
         parts
     }
+}
+
+/// The heading and the first rows of a list of application tables.
+fn bounded(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    let omitted = rows.len().saturating_sub(TABLE_ROWS_MAX + 1);
+    if omitted > 0 {
+        rows.truncate(TABLE_ROWS_MAX + 1);
+        rows.push(vec![format!("and {omitted} more")]);
+    }
+    rows
 }
 
 /// Columns of equal width, aligned to the right but for the first.

@@ -119,7 +119,9 @@ impl Report {
             || self.trials.iter().any(|one| !one.problems().is_empty())
         {
             Verdict::Failed
-        } else if self.checks().iter().any(|check| check.met == Some(false)) {
+        } else if self.checks().iter().any(|check| check.met == Some(false))
+            || self.has_table_miss()
+        {
             Verdict::ObjectiveMissed
         } else {
             Verdict::Passed
@@ -144,6 +146,7 @@ impl Report {
             reasons.extend(one.problems().iter().map(|text| format!("trial {number}: {text}")));
         }
         reasons.extend(self.checks().iter().filter_map(Check::miss));
+        reasons.extend(self.table_misses());
         reasons
     }
 

@@ -1,6 +1,7 @@
 //! The trials of the region, node-loss and transaction drills, and the state that they share.
 
 mod across_regions;
+mod application_tables;
 pub(crate) mod node_loss;
 mod pool;
 pub(crate) mod region_trial;

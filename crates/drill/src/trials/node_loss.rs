@@ -17,6 +17,7 @@ use crate::measure::rpo_rto::{count, longest_gap};
 use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, buckets, ms};
 use crate::trials::across_regions::Contenders;
+use crate::trials::application_tables::ApplicationTables;
 use crate::trials::pool::{self, CONDITIONAL_PERCENT};
 use crate::trials::region_trial::partitions_of;
 use crate::trials::stage::{POOL_KEYS, Stage};
@@ -61,6 +62,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let target = target(stage, home, number).await?;
     let of_key = partitions_of(stage, home).await?;
     let mix = Mix::Pool { keys: POOL_KEYS, conditional_percent: CONDITIONAL_PERCENT };
+    let tables = ApplicationTables::start(stage).await?;
     let load = stage.start_load(mix, number).await?;
     let contenders = Contenders::start(stage, number).await?;
     stage.warm_up(number).await;
@@ -77,9 +79,11 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     timeline.play(number, turn).await?;
     let mine = |record: &Record| of_key.get(&record.key) == Some(&target.partition);
     let rule = stage.rule(share(&of_key, target.partition));
-    timeline.await_recovery(|| load.records().into_iter().filter(mine).collect(), &rule).await;
+    let own = timeline.await_recovery(|| load.records().into_iter().filter(mine).collect(), &rule);
+    tables.await_recovery(stage, &timeline, own).await;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
+    let tables = tables.finish(stage, &course);
     let (records, contended) = tokio::join!(load.finish(), contenders.finish());
     stage.history.extend(contended.into_iter().flat_map(|contended| contended.calls));
     stage.progress.step("checking the history");
@@ -88,6 +92,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let mut report = conclude(stage, records, &course, (&of_key, target.partition)).await?;
     report.findings.extend(found);
     add_user_tables(&course, &stage.table, &mut report);
+    (report.tables, report.warnings) = tables;
     Ok(report)
 }
 

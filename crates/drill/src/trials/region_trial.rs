@@ -25,6 +25,7 @@ use crate::measure::user_tables::add_user_tables;
 use crate::report::{LagSample, Trial, TrialReport, buckets, ms};
 use crate::scenario::Operation;
 use crate::trials::across_regions::Contenders;
+use crate::trials::application_tables::ApplicationTables;
 use crate::trials::stage::Stage;
 use crate::trials::updates;
 use crate::verify;
@@ -48,6 +49,7 @@ struct Recorded {
 }
 
 pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> {
+    let tables = ApplicationTables::start(stage).await?;
     let load = stage.start_load(Mix::Own { hot_percent: stage.load.hot_percent }, number).await?;
     let markers = u64::from(number) * 1_000_000 + 1;
     let probe = LagProbe::start(stage.clock, &stage.cluster()?, &stage.table, markers)?;
@@ -57,12 +59,15 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     stage.warm_up(number).await;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
-        timeline.await_recovery(|| load.records(), &stage.rule(1.0)).await;
+        let rule = stage.rule(1.0);
+        let own = timeline.await_recovery(|| load.records(), &rule);
+        tables.await_recovery(stage, &timeline, own).await;
         Ok(())
     };
     let observed = Observer::new(stage, &load, &timeline)?.during(steps).await?;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
+    let tables = tables.finish(stage, &course);
     let updates = OptionFuture::from(counters.map(CounterLoad::finish));
     let (records, contended, updates) = tokio::join!(load.finish(), contenders.finish(), updates);
     stage.progress.step("comparing the regions");
@@ -70,6 +75,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let finals = updates::converged(stage, updates.as_deref().unwrap_or_default()).await;
     let mut report = conclude(stage, &recorded).await?;
     add_user_tables(&recorded.course, &stage.table, &mut report);
+    (report.tables, report.warnings) = tables;
     match (updates, finals) {
         (Some(updates), Ok(finals)) => {
             updates::judge(stage, &updates, &finals, &recorded.course, &mut report)
@@ -162,7 +168,7 @@ async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<Tria
         marks: course.marks(),
         findings,
         region: losses.region.map(|at| cluster.regions[usize::from(at)].name.clone()),
-        user_tables: Vec::new(),
+        ..TrialReport::default()
     })
 }
 

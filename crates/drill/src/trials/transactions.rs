@@ -23,6 +23,7 @@ use meridian_checker::{Anomaly, check_append};
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, ms};
+use crate::trials::application_tables::ApplicationTables;
 use crate::trials::stage::Stage;
 use crate::verify;
 use load::{ACCOUNTS, EACH, Load, Tally};
@@ -41,12 +42,15 @@ const NAMED_MAX: usize = 5;
 /// Runs one trial; the history of all trials grows.
 pub async fn run(stage: &Stage, number: u32, history: &mut History) -> anyhow::Result<TrialReport> {
     let endpoints = stage.cluster()?.region(&stage.home)?.endpoints.clone();
+    let tables = ApplicationTables::start(stage).await?;
     let load = Load::start(stage, &endpoints, stage.trial_seed(number), history.next_element())?;
     stage.warm_up(number).await;
     let timeline = Timeline::new(stage);
     timeline.play(number, usize::try_from(number)?).await?;
+    tables.await_recovery(stage, &timeline, std::future::ready(())).await;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
+    let tables = tables.finish(stage, &course);
     let tally = load.finish(history).await;
 
     stage.progress.step("waiting until all intents are resolved");
@@ -59,6 +63,7 @@ pub async fn run(stage: &Stage, number: u32, history: &mut History) -> anyhow::R
     let equal = comparison.differences.is_empty();
     let mut report = report(&tally, &course, free_after_ms, equal, findings);
     add_user_tables(&course, &stage.table, &mut report);
+    (report.tables, report.warnings) = tables;
     Ok(report)
 }
 

@@ -1,0 +1,226 @@
+//! Probes application tables through the router, in an open loop.
+//!
+//! # Invariants
+//!
+//! - The probes of all tables together commit at most [`ENTRIES_PER_S_MAX`] log entries a second.
+//! - A table that refuses probes is not probed again, and none is after its [`Prober`] is dropped.
+//!
+//! Tested below, and by `rehearsal.rs` and `monitor/tests.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use meridian_admin::calls;
+use meridian_admin::types::{Objectives, Table};
+use meridian_client::cluster_file::Cluster;
+use meridian_client::dynamo::{
+    CALL_TIMEOUT, Client, Operation, Outcome, error_message, is_refusal,
+};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use crate::cluster::admin;
+use crate::measure::downtime::{Response, Track};
+use crate::workload::record::{Clock, Nanos, nanos};
+
+/// The default table of `meridian monitor`.
+pub const MONITOR_TABLE: &str = "meridian-monitor";
+
+const ENTRIES_PER_S_MAX: u64 = 100;
+const INTERVAL_MS_MIN: u64 = 100;
+/// Up to this interval, a probe covers the partitions of a new table. Beyond it, covering fewer is preferred.
+const FULL_INTERVAL_MS_MAX: u64 = 1_000;
+const PARTITIONS_OF_NEW_TABLE: u64 = 4;
+/// The limit of `ProbeTable`.
+const PARTITIONS_MAX: u64 = 16;
+
+/// Whether a table belongs to an application, and not to a drill, a monitor or an index.
+pub fn is_application_table(name: &str) -> bool {
+    let is_id = |id: &str| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name != MONITOR_TABLE && !name.contains('/') && !name.strip_prefix("drill-").is_some_and(is_id)
+}
+
+/// The application tables that a region serves, according to the first of its nodes that responds.
+pub async fn application_tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Table>> {
+    let mut failure = anyhow::anyhow!("region {region} has no node");
+    for node in admin::of_region(cluster, region)? {
+        match node.send(&calls::tables()).await {
+            Ok(mut listed) => {
+                listed.tables.retain(|it| !it.is_witness && is_application_table(&it.name));
+                return Ok(listed.tables);
+            }
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// The interval between the probes of each of so many tables, and the partitions that a probe covers.
+fn pace(tables: u64, entries_per_s: u64) -> (Duration, u64) {
+    let round_ms = (tables.max(1) * 1_000).div_ceil(entries_per_s);
+    let full_ms = (PARTITIONS_OF_NEW_TABLE * round_ms).clamp(INTERVAL_MS_MIN, FULL_INTERVAL_MS_MAX);
+    let interval_ms = full_ms.max(round_ms);
+    (Duration::from_millis(interval_ms), (interval_ms / round_ms).min(PARTITIONS_MAX))
+}
+
+struct Shared {
+    clock: Clock,
+    client: Client,
+    /// A table is no longer probed once it is up.
+    is_ending: AtomicBool,
+}
+
+/// The running probes of some tables.
+pub struct Prober {
+    shared: Arc<Shared>,
+    tracks: BTreeMap<String, Arc<Mutex<Track>>>,
+    tasks: JoinSet<()>,
+}
+
+impl Prober {
+    /// Tables with an RTO objective get half of the rate, so that a few are measured precisely among thousands.
+    /// `outage_began` is that of [`Track::new`].
+    pub fn start(
+        (router, clock): (&str, Clock),
+        tables: impl IntoIterator<Item = String>,
+        objectives: &Objectives,
+        latency_limit: Duration,
+        outage_began: Option<Nanos>,
+    ) -> anyhow::Result<Prober> {
+        let client = Client::with_timeout(router, CALL_TIMEOUT.max(latency_limit))?;
+        let shared = Arc::new(Shared { clock, client, is_ending: AtomicBool::new(false) });
+        let (mut tracks, mut tasks) = (BTreeMap::new(), JoinSet::new());
+        let has_objective =
+            |table: &String| objectives.tables.get(table).is_some_and(|it| it.rto_ms_max.is_some());
+        let (selected, others): (Vec<String>, Vec<String>) =
+            tables.into_iter().partition(has_objective);
+        let groups = if selected.is_empty() || others.is_empty() { 1 } else { 2 };
+        for group in [selected, others] {
+            let count = group.len();
+            let (interval, partitions) = pace(count as u64, ENTRIES_PER_S_MAX / groups);
+            for (position, table) in group.into_iter().enumerate() {
+                let track = Arc::new(Mutex::new(Track::new(nanos(interval), outage_began)));
+                let first = Instant::now() + interval.mul_f64(position as f64 / count as f64);
+                let request = json!({ "TableName": table, "Limit": partitions });
+                tasks.spawn(probe(shared.clone(), track.clone(), request, (first, interval)));
+                tracks.insert(table, track);
+            }
+        }
+        Ok(Prober { shared, tracks, tasks })
+    }
+
+    /// The tables in order of their names. Each track is locked until it is dropped.
+    pub fn tracks(&self) -> impl Iterator<Item = (&str, MutexGuard<'_, Track>)> {
+        self.tracks.iter().map(|(table, track)| (table.as_str(), lock(track)))
+    }
+
+    /// From now on, only the tables that are down or have not been probed yet are probed.
+    pub fn wind_down(&self) {
+        self.shared.is_ending.store(true, Ordering::Relaxed);
+    }
+
+    pub fn stop(&mut self) {
+        self.tasks.abort_all();
+    }
+}
+
+fn lock(track: &Mutex<Track>) -> MutexGuard<'_, Track> {
+    track.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn probe(
+    shared: Arc<Shared>,
+    track: Arc<Mutex<Track>>,
+    request: Value,
+    (first, interval): (Instant, Duration),
+) {
+    let mut ticks = interval_at(first, interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut in_flight = FuturesOrdered::new();
+    loop {
+        let completed = tokio::select! {
+            biased;
+            Some(completed) = in_flight.next() => Some(completed),
+            _ = ticks.tick() => None,
+        };
+        if let Some((sent, ended, response)) = completed {
+            lock(&track).note(sent, ended, response);
+        } else if is_finished(&shared, &track) {
+            return;
+        } else {
+            in_flight.push_back(send(&shared, &request));
+        }
+    }
+}
+
+fn is_finished(shared: &Shared, track: &Mutex<Track>) -> bool {
+    let track = lock(track);
+    track.is_refused() || shared.is_ending.load(Ordering::Relaxed) && track.is_settled(0)
+}
+
+async fn send(shared: &Shared, request: &Value) -> (Nanos, Nanos, Response) {
+    let sent = shared.clock.now();
+    let outcome = shared.client.call(Operation::ProbeTable, request).await;
+    (sent, shared.clock.now(), response_of(outcome))
+}
+
+fn response_of(outcome: Outcome) -> Response {
+    let (code, body) = match outcome {
+        Outcome::Ok(_) => return Response::Served,
+        Outcome::NotSent(_) | Outcome::Unknown(_) => return Response::Failed,
+        Outcome::Failed { code, body } => (code, body),
+    };
+    Response::Refused(match code.as_str() {
+        "UnknownOperationException" => "the nodes are of a release before 0.5.0".to_owned(),
+        "ResourceNotFoundException" => {
+            "the table is being created or deleted, or the router is of a release before 0.5.0"
+                .to_owned()
+        }
+        "ValidationException" => error_message(&body).unwrap_or(&code).to_owned(),
+        _ if is_refusal(&code) => format!("{code}; a probe needs dynamodb:DescribeTable"),
+        _ => return Response::Failed,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_is_bounded_for_any_number_of_tables() {
+        let paced = |tables| {
+            let (interval, partitions) = pace(tables, ENTRIES_PER_S_MAX);
+            (interval.as_millis() as u64, partitions)
+        };
+        assert_eq!([1, 5, 100, 2_500].map(paced), [(100, 10), (200, 4), (1_000, 1), (25_000, 1)]);
+        for tables in 1..10_000 {
+            let (interval_ms, partitions) = paced(tables);
+            assert!(
+                partitions >= 1 && tables * partitions * 1_000 <= ENTRIES_PER_S_MAX * interval_ms
+            );
+        }
+    }
+
+    #[test]
+    fn only_errors_that_a_write_would_get_count_as_downtime() {
+        let of = |code: &str| response_of(Outcome::Failed { code: code.into(), body: Value::Null });
+        for code in ["ServiceUnavailable", "ThrottlingException", "503"] {
+            assert_eq!(of(code), Response::Failed, "{code}");
+        }
+        for code in ["UnknownOperationException", "AccessDeniedException", "ValidationException"] {
+            assert!(matches!(of(code), Response::Refused(_)), "{code}");
+        }
+    }
+
+    #[test]
+    fn the_tables_of_drills_and_monitors_are_not_probed() {
+        let drill = crate::safety::journal::new_name();
+        let names = ["orders", "drill-bits", "orders/by-date", MONITOR_TABLE, drill.as_str()];
+        assert_eq!(names.map(is_application_table), [true, true, false, false, false]);
+    }
+}
