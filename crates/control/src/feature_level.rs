@@ -139,6 +139,8 @@ pub enum Feature {
     /// The commands that abort backups, copies, exports, imports and bulk puts or record their progress, and the notes
     /// on stalled operations.
     Cancellation,
+    /// The write that only probes a partition.
+    TableProbes,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The lease of a drill and the history of runs: their command and their records.
@@ -214,6 +216,7 @@ impl Feature {
             Feature::Objectives => FeatureLevel(4),
             Feature::PlanAdoption => FeatureLevel(4),
             Feature::Cancellation => FeatureLevel(4),
+            Feature::TableProbes => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::Drills => FeatureLevel(4),
             Feature::Rewind => FeatureLevel(4),
@@ -278,6 +281,7 @@ impl Feature {
             Feature::Objectives => "a recovery objective",
             Feature::PlanAdoption => "`adopt` in a backup plan",
             Feature::Cancellation => "cancelling a backup, its copy, an export or an import",
+            Feature::TableProbes => "probing a table",
             Feature::JobFences => "fencing the writes of a job",
             Feature::Drills => "keeping the lease of a drill or the history of runs",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",

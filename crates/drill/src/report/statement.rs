@@ -51,6 +51,7 @@ impl Report {
             ));
         }
         sentences.extend(self.updates());
+        sentences.extend(self.table_summary());
         sentences.join(" ")
     }
 

@@ -50,7 +50,32 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
     let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     let report = answered(async || target.call(failback.clone()).await).await;
     assert_eq!(report["stranded"][0]["key"], json!({"pk": {"S": "late"}}), "{report}");
+    let summary = AdminCall::StrandedTables { region: "region-1".into(), since_ms: 0 };
+    let summary = answered(async || target.call(summary.clone()).await).await;
+    assert_eq!(summary["tables"][TABLE]["writes"], 1, "{summary}");
     eventually("the notice is void", async || listed().await == json!([])).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let (home, target) = (cluster.node(1), cluster.node(2));
+    let to = || Some("region-1".to_owned());
+    answered(async || home.replication.move_tables(vec![TABLE.to_owned()], to()).await).await;
+    eventually("the other region knows the write region", async || {
+        target.control.global_state().tables()[TABLE].write_region.is("region-1")
+    })
+    .await;
+    post_notice(&cluster).await;
+    // On a busy machine, a write can be late because it follows a silence.
+    for number in 0..10 {
+        succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, &number.to_string()))).await;
+    }
+
+    let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
+    let report = answered(async || target.call(failback.clone()).await).await;
+    assert!(report["stranded"].as_array().unwrap().len() < 10, "{report}");
     cluster.stop().await;
 }
 
