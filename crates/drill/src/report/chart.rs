@@ -119,8 +119,11 @@ impl TimeChart<'_> {
 
     fn ticks(&self) -> impl Iterator<Item = (f64, String)> {
         let spacing = (self.span.1 - self.span.0) / (12.0 * self.width / WIDTH);
-        let (seconds, unit) =
-            if self.ends_now && spacing > 30.0 { (60.0, "min") } else { (1.0, "s") };
+        let (seconds, unit) = match self.ends_now {
+            true if spacing > 1200.0 => (3600.0, "h"),
+            true if spacing > 30.0 => (60.0, "min"),
+            _ => (1.0, "s"),
+        };
         let step = nice(spacing / seconds) * seconds;
         let ticks = (self.span.0 / step).ceil() as i64..=(self.span.1 / step).floor() as i64;
         ticks.map(move |tick| {
@@ -215,7 +218,7 @@ fn open(title: &str, unit: &str, keys: &[(&str, &str)], (width, floor): (f64, f6
 fn scale(svg: &mut String, width: f64, top: f64, y: impl Fn(f64) -> f64) {
     for value in [0.0, top / 2.0, top] {
         segment(svg, "grid", (LEFT, y(value)), (width - RIGHT, y(value)));
-        let label = format!("{value:.0$}", usize::from(value.fract() != 0.0));
+        let label = ((value * 1e6).round() / 1e6).to_string();
         text(svg, "end", (LEFT - 6.0, y(value) + 4.0), &label);
     }
 }
@@ -312,6 +315,8 @@ mod tests {
         };
         let labels: Vec<String> = chart.ticks().map(|tick| tick.1).collect();
         assert_eq!((labels.len(), &*labels[0], &*labels[6]), (7, "-60 min", "now"));
+        let day = TimeChart { span: (-86_400.0, 0.0), ..chart };
+        assert_eq!(day.ticks().next(), Some((-72_000.0, "-20 h".to_owned())));
     }
 
     #[test]
