@@ -5,10 +5,11 @@ import re
 import shutil
 import ssl
 import subprocess
+import time
 
 import pytest
 
-from support.console import Visitor, dev, playground, started
+from support.console import BACKGROUND_INTERVAL_S, Visitor, dev, playground, segments, started
 from support.drills.client import Client
 from support.meridian import ROOT, call, free_ports, until
 
@@ -141,7 +142,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "statement": music | {"statement": "DELETE FROM music WHERE id = 'a'"},
                 "evacuate": region,
                 "fail-back": region,
-                "drill": region | {"scenario": "region-loss"},
+                "drill": {"region": "us-east-1", "scenario": "region-loss"},
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
                 "set-rpo": music | {"limit": "10s"},
@@ -163,6 +164,8 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
             application = signed_in(console.url, writer)
             for path in "/nodes", "/replication", "/drills", "/report", "/operations":
                 assert application.get(path).status == 403, path
+            for path in "/events", "/node?id=1", "/table/history?table=music":
+                assert (application.get(path).status, visitor.get(path).status) == (403, 200), path
             assert "Partitions" not in application.get("/table", table="music").text
             saved = application.post("/do/save-item", **music, item='{"id": {"S": "private"}}')
             job = saved.headers["Location"].rsplit("=", 1)[1]
@@ -175,6 +178,29 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
             cookie = application.cookie
             application.post("/sign-out")
             assert application.get("/tables", {"Cookie": cookie}).status == 403
+
+
+@pytest.mark.soak(minutes=3)
+def test_the_recording_does_not_borrow_the_key_of_a_user_who_has_left(program, folder):
+    with playground(program, folder, "--require-access-keys", regions=1) as cluster:
+        reader = add_key(cluster, folder, "reader", READS, "--admin", "read")
+        writer = add_key(cluster, folder, "writer", ["dynamodb:*"])
+        client = Client(cluster.endpoint(), None, writer["access_key_id"], writer["secret_access_key"])
+        flags = ["--cluster", cluster.data / "cluster.json", "--access-key-file"]
+        for own, may_read in ("reader", True), ("writer", False):
+            with started(program, folder, "console", *flags, folder / f"{own}.json") as console:
+                visitor = signed_in(console.url, reader)
+                until(
+                    "the cluster is polled", lambda visitor=visitor: "Healthy" in visitor.get("/badge").text
+                )
+                time.sleep(BACKGROUND_INTERVAL_S)
+                client.create_table(f"of-{own}", [])
+                time.sleep(3 * BACKGROUND_INTERVAL_S)
+                events = visitor.get("/events")
+                assert (f"table of-{own} was created" in events.text) == may_read
+                assert ("records only nodes and routers" in events.text) != may_read
+                assert "unreachable" not in events.text
+                assert segments(visitor.get("/node", id="1").body, "Memory") == 1
 
 
 @pytest.mark.soak(minutes=3)

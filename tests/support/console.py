@@ -16,6 +16,8 @@ from typing import Any
 from support.meridian import call, create_table, free_base_port, insist, until
 
 REGIONS = ["us-east-1", "eu-west-1", "ap-northeast-1"]
+# How often a console polls while no page is open.
+BACKGROUND_INTERVAL_S = 15
 
 
 @dataclasses.dataclass
@@ -95,6 +97,12 @@ class Response:
     @property
     def text(self) -> str:
         return html.unescape(re.sub(r"<[^>]*>", "", self.body))
+
+
+def segments(body: str, title: str) -> int:
+    """The number of unbroken parts of the first line in a chart."""
+    figure = body.split(f"<figcaption>{title} <small>")[1].split("</figure>")[0]
+    return re.findall(r'<path class="s1" d="([^"]*)"', figure)[0].count("M")
 
 
 class Visitor:

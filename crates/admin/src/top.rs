@@ -42,7 +42,8 @@ fn rounded(rate: f64) -> f64 {
     (rate * 10.0).round() / 10.0
 }
 
-fn percentile_ms(buckets: &BTreeMap<u64, u64>, percent: u64) -> f64 {
+/// `buckets` has the number of requests by the upper bound of their latency in microseconds.
+pub fn percentile_ms(buckets: &BTreeMap<u64, u64>, percent: u64) -> f64 {
     let (all, mut below) = (buckets.values().sum::<u64>(), 0);
     let reached = buckets.iter().find(|(_, requests)| {
         below += **requests;

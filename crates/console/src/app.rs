@@ -22,11 +22,13 @@ pub struct App {
 
 impl App {
     pub fn new(options: Options, address: SocketAddr) -> anyhow::Result<App> {
+        let sessions = Sessions::new(&options, address.ip().is_loopback())?;
+        let monitor = Monitor::new(options.source.clone(), &options.routers, sessions.owner())?;
         Ok(App {
             address,
             program: std::env::current_exe()?,
-            sessions: Sessions::new(&options, address.ip().is_loopback())?,
-            monitor: Arc::new(Monitor::new(options.source.clone(), &options.routers)?),
+            sessions,
+            monitor: Arc::new(monitor),
             jobs: Jobs::default(),
             scenarios: scenarios::installed(options.scenarios.as_deref())?,
             options,

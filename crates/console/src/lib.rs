@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - Every call that a browser causes carries the credentials of that browser's session. Polled data is shared, and
-//!   is shown only to sessions that have the permission `read`.
+//! - Every call that a browser causes carries the credentials of that browser's session. Polled data and its
+//!   history are shared, and are shown only to sessions that have the permission `read`.
 //! - A GET request changes nothing in the cluster.
-//! - The cluster is polled only while a page is being viewed, and no page waits for a node that is known to be down.
+//! - No page waits for a node that is known to be down.
 //!
 //! `web` checks and routes requests, `access` holds sessions and permissions, `monitor` polls the cluster, `pages`
 //! renders, and `actions` makes changes. Tested beside the code, and with a browser by `tests/console`.

@@ -34,7 +34,7 @@ pub enum Source {
     },
 }
 
-/// The credentials of whoever started the console. The one-time token grants them.
+/// The credentials of whoever started the console. They record the history, and the one-time token grants them.
 #[derive(Default)]
 pub struct Owner {
     pub secret_file: Option<PathBuf>,

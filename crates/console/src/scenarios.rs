@@ -44,8 +44,7 @@ pub struct Scenario {
 
 /// The shipped scenarios and those in `directory`, which replace shipped ones of the same name.
 pub fn installed(directory: Option<&Path>) -> anyhow::Result<Vec<Scenario>> {
-    let description =
-        "Every node of a region is killed under load. The region is then restarted and fails back.";
+    let description = "Every node of the region that has the traffic is killed under load. The region is then restarted and fails back.";
     let mut all = vec![Scenario {
         name: REGION_LOSS.to_owned(),
         description: description.to_owned(),

@@ -30,10 +30,10 @@ pub struct ConsoleArgs {
     /// The private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The cluster secret, which the one-time token grants [default: $MERIDIAN_ADMIN_SECRET_FILE].
+    /// The cluster secret, which records the history and which the one-time token grants [default: $MERIDIAN_ADMIN_SECRET_FILE].
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// An access key that the one-time token grants instead, as printed by `admin key add --output json`.
+    /// An access key to use instead, as printed by `admin key add --output json`.
     #[arg(long, value_name = "FILE", conflicts_with = "cluster_secret_file")]
     pub access_key_file: Option<PathBuf>,
     /// The directory in which the reports of drills are kept.

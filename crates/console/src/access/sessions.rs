@@ -97,6 +97,11 @@ impl Sessions {
         })
     }
 
+    /// The credentials of whoever started the console.
+    pub fn owner(&self) -> Arc<Credentials> {
+        Arc::clone(&self.owner)
+    }
+
     /// A cluster counts as protected until a node has shown that it is not.
     async fn needs_sign_in(&self, cluster: &Cluster) -> bool {
         // Each unsigned call would be logged by the nodes of a protected cluster.

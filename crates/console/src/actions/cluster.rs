@@ -192,10 +192,29 @@ pub fn drill(visit: &Visit) -> Result<Plan, Refusal> {
     let (name, region) = (visit.parameters.text("scenario"), visit.region("region")?);
     let scenario = visit.app.scenarios.iter().position(|scenario| scenario.name == name);
     let scenario = scenario.ok_or_else(|| Refusal::not_found("No such scenario is installed."))?;
+    if name == REGION_LOSS {
+        check_can_fail_over(visit, region)?;
+    }
     let explanation = "The drill creates its own table, applies load through the router, injects real faults, \
                        and then reverts its changes and accounts for every write. Other clients are affected too.";
     let work = Work::Drill { scenario, region: region.to_owned() };
     let plan = Plan::new(format!("Drill {name} in {region}"), explanation, work);
     let is_one_click = visit.app.options.is_playground && name == REGION_LOSS;
     Ok(if is_one_click { plan } else { plan.confirmed_by(region) })
+}
+
+/// `drill region-loss` measures a failover, and would end with an error if there can be none.
+fn check_can_fail_over(visit: &Visit, region: &str) -> Result<(), String> {
+    if visit.snapshot.regions.len() < 2 {
+        return Err(format!(
+            "The drill {REGION_LOSS} needs a second region. Choose a scenario for one region, such as node-crash."
+        ));
+    }
+    match visit.snapshot.drill_region() {
+        Some(routed) if routed != region => Err(format!(
+            "The router sends traffic to {routed}, so losing {region} would cause no failover for {REGION_LOSS} to \
+             measure. Choose {routed}, or the scenario region-crash to take {region} down."
+        )),
+        _ => Ok(()),
+    }
 }

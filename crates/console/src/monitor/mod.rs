@@ -1,38 +1,52 @@
-//! Polls the cluster while someone is looking, with the credentials of the latest viewer.
+//! Polls the cluster and records its history: every second while someone is looking, and every 15 s otherwise.
 //!
 //! # Invariants
 //!
 //! - Each source is polled by a task of its own, so one that hangs delays no other.
 //! - A source that is slow to respond is polled less often.
+//! - A viewer's credentials are used only while that viewer is looking. Otherwise the console uses its own, or polls only
+//!   what needs none.
+//! - No poll needs more than the permission `read`, and none wakes a partition.
 //!
 //! Tested by `tests/console`.
 
 pub mod health;
 pub mod history;
+mod own_access;
 pub mod partition_load;
 mod poll;
 pub mod rates;
 pub mod snapshot;
+mod traffic;
 
 use crate::access::credentials::Credentials;
+use crate::access::probes::{self, Permission};
 use crate::options::Source;
 use history::History;
 use meridian_admin::members;
 use meridian_client::cluster_file::Cluster;
 use meridian_drill::cluster::url::is_confidential;
+use own_access::OwnAccess;
 use partition_load::PartitionLoads;
-use snapshot::{Poll, Snapshot};
+use snapshot::{Observed, Poll, Snapshot};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The backoff after a successful poll, as a multiple of the time that it took.
 const BACKOFF_FACTOR: u32 = 4;
-/// Polling stops this long after the last page view.
+/// The same three while no page is open.
+const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
+const BACKGROUND_BACKOFF_MAX: Duration = Duration::from_secs(45);
+const BACKGROUND_BACKOFF_FACTOR: u32 = 20;
+/// How long a sample waits for the polls of a background round, or for the first ones after it.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(6);
+/// Polling slows down this long after the last page view.
 const IDLE_AFTER: Duration = Duration::from_secs(8);
 /// How long the first page after a pause waits for current data.
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_millis(300);
@@ -45,13 +59,19 @@ enum Target {
     Node(u64),
     Region(String),
     Router(String),
+    /// The long operations that a region knows.
+    Operations(String),
+    /// The requests of each table at all nodes.
+    Traffic,
 }
 
 struct State {
     snapshot: Snapshot,
-    history: History,
-    /// The latest viewer and the time of its request; none while polling is paused.
+    /// The latest viewer and the time of its request; none while no page is open.
     viewer: Option<(Arc<Credentials>, Instant)>,
+    /// When the first page after a pause was last requested.
+    resumed: Instant,
+    own_access: OwnAccess,
     /// When each target may be polled again; none while it is being polled.
     due: BTreeMap<Target, Option<Instant>>,
 }
@@ -59,23 +79,37 @@ struct State {
 pub struct Monitor {
     source: Source,
     state: Mutex<State>,
+    history: Mutex<History>,
     viewed: Notify,
-    unauthenticated: Credentials,
+    /// The credentials of whoever started the console.
+    own: Arc<Credentials>,
+    unauthenticated: Arc<Credentials>,
     pub partition_loads: PartitionLoads,
 }
 
 impl Monitor {
-    pub fn new(source: Source, routers: &[String]) -> anyhow::Result<Monitor> {
+    pub fn new(
+        source: Source,
+        routers: &[String],
+        own: Arc<Credentials>,
+    ) -> anyhow::Result<Monitor> {
         let mut snapshot = Snapshot::of(Arc::new(source.read()?));
         let routers = snapshot.cluster.router_admin.iter().chain(routers);
         snapshot.routers = routers.map(|url| (url.clone(), Default::default())).collect();
-        let state =
-            State { snapshot, history: History::default(), viewer: None, due: BTreeMap::new() };
+        let state = State {
+            snapshot,
+            viewer: None,
+            resumed: Instant::now(),
+            own_access: OwnAccess::Unknown,
+            due: BTreeMap::new(),
+        };
         Ok(Monitor {
             source,
             state: Mutex::new(state),
+            history: Mutex::new(History::new(Instant::now(), SystemTime::now())),
             viewed: Notify::new(),
-            unauthenticated: Credentials::default(),
+            own,
+            unauthenticated: Arc::default(),
             partition_loads: PartitionLoads::default(),
         })
     }
@@ -84,103 +118,219 @@ impl Monitor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.state().snapshot.cluster)
     }
 
+    /// Only for sessions that have the permission `read`.
     pub fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
-        read(&self.state().history)
+        read(&self.history())
     }
 
-    /// Starts or continues polling. The credentials must have the permission `read`.
+    /// Whether the cluster refuses the console's own credentials, so that only nodes and routers are recorded while no
+    /// page is open.
+    pub fn is_refused(&self) -> bool {
+        matches!(self.state().own_access, OwnAccess::Refused { .. })
+    }
+
+    /// Starts or continues polling every second. The credentials must have the permission `read`.
     pub async fn view(&self, credentials: &Arc<Credentials>) -> Snapshot {
         let began = Instant::now();
-        if self.state().viewer.replace((Arc::clone(credentials), began)).is_none() {
+        if self.note_viewer(credentials, began) {
             self.viewed.notify_one();
             while began.elapsed() < FIRST_POLL_TIMEOUT && self.state().snapshot.is_pending() {
-                tokio::time::sleep(FIRST_POLL_CHECK_INTERVAL).await;
+                sleep(FIRST_POLL_CHECK_INTERVAL).await;
             }
         }
         self.state().snapshot.clone()
     }
 
-    pub async fn run(self: Arc<Self>) {
-        loop {
-            self.viewed.notified().await;
-            let mut polls = JoinSet::new();
-            let mut ticks = tokio::time::interval(INTERVAL);
-            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            loop {
-                ticks.tick().await;
-                let Some((credentials, targets)) = self.tick() else { break };
-                for target in targets {
-                    polls.spawn(Arc::clone(&self).poll(target, Arc::clone(&credentials)));
-                }
-                while polls.try_join_next().is_some() {}
-            }
-            polls.shutdown().await;
-        }
-    }
-
-    /// Samples the history and returns the targets that are due, or pauses polling.
-    fn tick(&self) -> Option<(Arc<Credentials>, Vec<Target>)> {
-        let (State { snapshot, history, viewer, due }, now) = (&mut *self.state(), Instant::now());
-        viewer.take_if(|(_, viewed)| viewed.elapsed() > IDLE_AFTER);
-        let Some((credentials, _)) = viewer else {
+    /// Returns whether no page was open. The data of background polls is too old for a page to show as current.
+    fn note_viewer(&self, credentials: &Arc<Credentials>, now: Instant) -> bool {
+        let State { snapshot, viewer, resumed, due, .. } = &mut *self.state();
+        let is_first = viewer.replace((Arc::clone(credentials), now)).is_none();
+        if is_first {
             snapshot.nodes.values_mut().for_each(|node| node.poll = Poll::Pending);
             snapshot.regions.values_mut().for_each(|region| region.poll = Poll::Pending);
             snapshot.routers.values_mut().for_each(|router| router.poll = Poll::Pending);
-            history.forget_states();
-            due.clear();
-            return None;
-        };
-        history.sample(snapshot, now);
-        let mut targets = vec![Target::Members];
-        targets.extend(snapshot.nodes.keys().copied().map(Target::Node));
-        targets.extend(snapshot.regions.keys().cloned().map(Target::Region));
-        targets.extend(snapshot.routers.keys().cloned().map(Target::Router));
-        targets.retain(|target| due.get(target).is_none_or(|at| at.is_some_and(|at| at <= now)));
-        due.extend(targets.iter().map(|target| (target.clone(), None)));
-        Some((Arc::clone(credentials), targets))
+            due.retain(|_, at| at.is_none());
+            *resumed = now;
+        }
+        is_first
     }
 
-    async fn poll(self: Arc<Self>, target: Target, credentials: Arc<Credentials>) {
-        let known = self.state().snapshot.clone();
+    /// The credentials of the latest viewer, unless that one has left.
+    fn viewer(&self) -> Option<Arc<Credentials>> {
+        let mut state = self.state();
+        state.viewer.take_if(|(_, viewed)| viewed.elapsed() > IDLE_AFTER);
+        state.viewer.as_ref().map(|(credentials, _)| Arc::clone(credentials))
+    }
+
+    pub async fn run(self: Arc<Self>) {
+        let mut polls = JoinSet::new();
+        // The pages that explain an incomplete history need the result even if one is opened at once.
+        self.own_credentials().await;
+        loop {
+            if let Some(credentials) = self.viewer() {
+                self.start_polls(&mut polls, Some(credentials));
+                sleep(INTERVAL).await;
+                self.sample();
+                while polls.try_join_next().is_some() {}
+            } else {
+                tokio::select! {
+                    () = self.background_round(&mut polls) => {}
+                    () = self.viewed.notified() => {}
+                }
+            }
+        }
+    }
+
+    async fn background_round(self: &Arc<Self>, polls: &mut JoinSet<()>) {
         let began = Instant::now();
-        let succeeded = match &target {
+        let credentials = self.own_credentials().await;
+        self.start_polls(polls, credentials);
+        // A poll that takes longer continues, and counts for the next sample.
+        let _ = timeout(SAMPLE_TIMEOUT, async { while polls.join_next().await.is_some() {} }).await;
+        self.sample();
+        sleep(BACKGROUND_INTERVAL.saturating_sub(began.elapsed())).await;
+    }
+
+    /// None unless the cluster accepts them.
+    async fn own_credentials(&self) -> Option<Arc<Credentials>> {
+        let mut access = self.state().own_access;
+        if access.must_ask(Instant::now()) {
+            let cluster = self.cluster();
+            let response = probes::has_permission(&self.own, &cluster, Permission::Read).await;
+            access = access.after(response, !self.own.flags.is_empty(), Instant::now());
+            self.state().own_access = access;
+        }
+        (access == OwnAccess::Granted).then(|| Arc::clone(&self.own))
+    }
+
+    fn sample(&self) {
+        let (snapshot, is_resuming) = {
+            let state = self.state();
+            let is_resuming = state.viewer.is_some() && state.resumed.elapsed() < SAMPLE_TIMEOUT;
+            (state.snapshot.clone(), is_resuming)
+        };
+        // Opening a page must not cause a gap.
+        if !(is_resuming && snapshot.is_pending()) {
+            self.history().sample(&snapshot, Instant::now(), SystemTime::now());
+        }
+    }
+
+    /// Starts the polls that are due. Without credentials, those are only the ones of nodes and routers.
+    fn start_polls(
+        self: &Arc<Self>,
+        polls: &mut JoinSet<()>,
+        credentials: Option<Arc<Credentials>>,
+    ) {
+        let (State { snapshot, due, .. }, now) = (&mut *self.state(), Instant::now());
+        let mut targets: Vec<Target> = snapshot.nodes.keys().copied().map(Target::Node).collect();
+        targets.extend(snapshot.routers.keys().cloned().map(Target::Router));
+        if credentials.is_some() {
+            targets.extend(snapshot.regions.keys().cloned().map(Target::Region));
+            targets.extend(snapshot.regions.keys().cloned().map(Target::Operations));
+            targets.extend([Target::Members, Target::Traffic]);
+        } else {
+            snapshot.regions.values_mut().for_each(|region| region.poll = Poll::Pending);
+        }
+        due.retain(|_, at| at.is_none_or(|at| at > now));
+        targets.retain(|target| !due.contains_key(target));
+        for target in targets {
+            due.insert(target.clone(), None);
+            polls.spawn(Arc::clone(self).poll(target, credentials.clone()));
+        }
+    }
+
+    async fn poll(self: Arc<Self>, target: Target, credentials: Option<Arc<Credentials>>) {
+        let known = self.state().snapshot.clone();
+        let is_signed = credentials.is_some();
+        let credentials = credentials.unwrap_or_else(|| Arc::clone(&self.unauthenticated));
+        let (began, target) = (Instant::now(), &target);
+        match target {
             Target::Members => {
                 self.poll_members(&credentials).await;
-                true
+                self.finish(target, began, Ok(()), |_| None);
             }
             Target::Node(id) => {
                 let (Ok(node), Some(previous)) = (known.cluster.node(*id), known.nodes.get(id))
                 else {
-                    self.state().due.remove(&target);
+                    self.state().due.remove(target);
                     return;
                 };
-                let result = poll::node(&credentials.admin(&node.admin), previous).await;
-                record(self.state().snapshot.nodes.get_mut(id), result)
+                let result = poll::node(&credentials.admin(&node.admin), previous, is_signed).await;
+                self.finish(target, began, result, |snapshot| snapshot.nodes.get_mut(id));
             }
             Target::Region(name) => {
-                let mut nodes: Vec<_> = known.nodes_of(name).iter().collect();
-                nodes.retain(|node| known.is_ready(node.id) != Some(false));
-                let urls: Vec<String> = nodes.iter().map(|node| node.admin.clone()).collect();
+                let urls = known.admin_urls(name);
+                if urls.is_empty() {
+                    // A failure would still be reported as a problem when the first node is ready again.
+                    let State { snapshot, due, .. } = &mut *self.state();
+                    snapshot.regions.entry(name.clone()).and_modify(|it| it.poll = Poll::Pending);
+                    due.remove(target);
+                    return;
+                }
                 let result = poll::region(&credentials, &urls).await;
-                record(self.state().snapshot.regions.get_mut(name), result)
+                self.finish(target, began, result, |snapshot| snapshot.regions.get_mut(name));
             }
             Target::Router(url) => {
                 let Some(previous) = known.routers.get(url) else { return };
                 // A router's metrics need no credentials, so it gets none.
                 let result = poll::router(&self.unauthenticated.admin(url), previous).await;
-                record(self.state().snapshot.routers.get_mut(url), result)
+                self.finish(target, began, result, |snapshot| snapshot.routers.get_mut(url));
             }
+            Target::Operations(name) => {
+                let urls = known.admin_urls(name);
+                let result = poll::operations(&credentials, &urls).await;
+                self.finish(target, began, result, |snapshot| snapshot.operations.get_mut(name));
+            }
+            Target::Traffic => {
+                let urls: Vec<String> =
+                    known.regions.keys().flat_map(|name| known.admin_urls(name)).collect();
+                let result = poll::traffic(&credentials, &urls).await;
+                self.finish(target, began, result, |snapshot| Some(&mut snapshot.traffic));
+            }
+        }
+    }
+
+    /// Stores the result of a poll, and schedules the next one. The target may have left the cluster meanwhile.
+    fn finish<T>(
+        &self,
+        target: &Target,
+        began: Instant,
+        result: Result<T, poll::Failure>,
+        place: impl FnOnce(&mut Snapshot) -> Option<&mut Observed<T>>,
+    ) {
+        let State { snapshot, viewer, own_access, due, .. } = &mut *self.state();
+        let is_watched = viewer.is_some();
+        let backoff = match &result {
+            Ok(_) => backoff_after(target, began.elapsed(), is_watched),
+            Err(_) => Duration::ZERO,
         };
-        let backoff = match target {
-            Target::Members => INTERVAL_MAX,
-            _ if succeeded => (began.elapsed() * BACKOFF_FACTOR).min(INTERVAL_MAX),
-            _ => Duration::ZERO,
-        };
-        self.state().due.entry(target).and_modify(|due| *due = Some(Instant::now() + backoff));
+        due.insert(target.clone(), Some(Instant::now() + backoff));
+        let Some(observed) = place(snapshot) else { return };
+        match result {
+            // The console's own key has been revoked, which says nothing about the cluster.
+            Err(failure) if failure.is_denied && !is_watched => {
+                observed.poll = Poll::Pending;
+                if *own_access == OwnAccess::Granted {
+                    *own_access = OwnAccess::Unknown;
+                }
+            }
+            // A viewer whose key has just been revoked must not make the cluster look down to the others.
+            Err(failure) if failure.is_denied && observed.current().is_some() => {}
+            result => {
+                observed.record(result.map_err(|failure| failure.message));
+                if !is_watched {
+                    observed.grace = backoff + BACKGROUND_INTERVAL;
+                }
+            }
+        }
     }
 
     async fn poll_members(&self, credentials: &Credentials) {
@@ -198,16 +348,14 @@ impl Monitor {
     }
 }
 
-/// Returns whether the poll succeeded. The target may have left the cluster meanwhile.
-fn record<T>(
-    observed: Option<&mut snapshot::Observed<T>>,
-    result: Result<T, poll::Failure>,
-) -> bool {
-    let succeeded = result.is_ok();
-    // A viewer whose key has just been revoked must not make the cluster look down to the others.
-    let is_denied = result.as_ref().is_err_and(|failure| failure.is_denied);
-    if let Some(observed) = observed.filter(|observed| !is_denied || observed.current().is_none()) {
-        observed.record(result.map_err(|failure| failure.message));
+/// The least time between the end of a successful poll and the start of the next.
+fn backoff_after(target: &Target, took: Duration, is_watched: bool) -> Duration {
+    match (target, is_watched) {
+        (Target::Members | Target::Operations(_) | Target::Traffic, true) => INTERVAL_MAX,
+        (_, true) => (took * BACKOFF_FACTOR).min(INTERVAL_MAX),
+        (Target::Members, false) => BACKGROUND_BACKOFF_MAX,
+        // A rate needs the counters of every round.
+        (Target::Node(_) | Target::Router(_), false) => Duration::ZERO,
+        (_, false) => (took * BACKGROUND_BACKOFF_FACTOR).min(BACKGROUND_BACKOFF_MAX),
     }
-    succeeded
 }

@@ -4,21 +4,26 @@
 
 use super::rates::Requests;
 use super::snapshot::{NodeView, Observed, Partition, RegionView, RouterView};
+use super::traffic::{Traffic, TrafficSum};
 use crate::access::credentials::Credentials;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::Method;
 use meridian_admin::Body;
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::{AdminClient, CallError};
 use meridian_admin::health::{replicas, replication, routers};
 use meridian_admin::metrics::series;
-use meridian_admin::types::{ClusterStatus, Consistency, Lags, PartitionState, TableRoute, Tables};
+use meridian_admin::types::{
+    ClusterStatus, Consistency, Lags, Operations, PartitionState, TableRoute, Tables,
+};
 use std::time::Duration;
 
 /// A node or router that takes longer is unreachable.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Counters that are further apart give no rate, because it would hide what happened in between.
-const RATE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const RATE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 pub struct Failure {
     pub message: String,
@@ -62,15 +67,17 @@ fn rates<T>(
     now.rates_since(counters(previous.latest()?), age.as_secs_f64())
 }
 
+/// Unless the client `is_signed`, only the routes that need no credentials are requested.
 pub async fn node(
     client: &AdminClient,
     previous: &Observed<NodeView>,
+    is_signed: bool,
 ) -> Result<NodeView, Failure> {
     let (page, (is_ready, reason), faults, tasks) = tokio::try_join!(
         metrics(client),
         open_route(client, "/health/ready"),
-        optional_route(client, calls::faults()),
-        optional_route(client, calls::tasks()),
+        optional_route(client, calls::faults(), is_signed),
+        optional_route(client, calls::tasks(), is_signed),
     )?;
     let gauge = |name| series(&page, name).next().map(|one| one.value);
     let counters = Requests::of_node(&page);
@@ -82,6 +89,7 @@ pub async fn node(
     };
     Ok(NodeView {
         resident_bytes: gauge("meridian_process_resident_bytes"),
+        replica_bytes: gauge("meridian_replica_bytes"),
         cpu_ms,
         cpu_percent: cpu_percent(),
         unready: (!is_ready).then_some(reason),
@@ -90,18 +98,24 @@ pub async fn node(
         conflicts: gauge("meridian_replication_conflicts_total").unwrap_or(0.0),
         rates: rates(&counters, previous, |view| &view.counters).filter(|_| is_ready),
         counters,
+        knows_faults: faults.is_some(),
         faults: faults.map(|all| all.faults).unwrap_or_default(),
         tasks,
     })
 }
 
-/// None from a node that is too old for the route, or that a fault keeps down.
+/// None from a node that is too old for the route, that a fault keeps down, or that refuses the credentials. Such a
+/// node is still reachable.
 async fn optional_route<R: Body>(
     client: &AdminClient,
     call: Call<R>,
+    is_signed: bool,
 ) -> Result<Option<R>, Failure> {
+    if !is_signed {
+        return Ok(None);
+    }
     match client.send(&call).await {
-        Err(CallError::Refused { status: 404 | 503, .. }) => Ok(None),
+        Err(CallError::Refused { status: 403 | 404 | 503, .. }) => Ok(None),
         other => Ok(Some(other?)),
     }
 }
@@ -113,7 +127,42 @@ pub async fn router(
     let page = metrics(client).await?;
     let counters = Requests::of_router(&page);
     let rates = rates(&counters, previous, |view| &view.counters);
-    Ok(RouterView { status: routers::status_of_metrics(&page), counters, rates })
+    let moves = series(&page, "meridian_router_moves_total").next().map(|one| one.value);
+    Ok(RouterView { status: routers::status_of_metrics(&page), moves, counters, rates })
+}
+
+/// Asks the nodes at these admin URLs in turn.
+pub async fn operations(credentials: &Credentials, urls: &[String]) -> Result<Operations, Failure> {
+    let mut failure = Failure::from("no node is ready".to_owned());
+    for url in urls {
+        let (client, call) = (credentials.admin(url), calls::operations());
+        let response = client.send(&call).await;
+        match response {
+            Ok(operations) => return Ok(operations),
+            // The node is too old for the route.
+            Err(CallError::Refused { status: 404, .. }) => return Ok(Operations::default()),
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
+}
+
+/// Asks all nodes at these admin URLs, and omits those that do not respond.
+pub async fn traffic(credentials: &Credentials, urls: &[String]) -> Result<Traffic, Failure> {
+    let clients: Vec<_> = urls.iter().map(|url| credentials.admin(url)).collect();
+    let (call, mut sum) = (calls::top(), TrafficSum::default());
+    let mut failure = Failure::from("no node is ready".to_owned());
+    let mut responses = FuturesUnordered::new();
+    for client in &clients {
+        responses.push(client.send(&call));
+    }
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(node) => sum.add(node),
+            Err(error) => failure = error.into(),
+        }
+    }
+    sum.finish().ok_or(failure)
 }
 
 /// Asks the nodes at these admin URLs in turn.
@@ -157,6 +206,7 @@ fn digest(
     replicas::find(&status, &mut view.findings);
     for listed in tables.tables.iter().filter(|listed| !listed.is_witness) {
         let table = view.tables.entry(listed.name.clone()).or_default();
+        table.id = listed.id;
         table.status = listed.status.to_string();
         table.is_strong = listed.consistency == Consistency::Strong;
         table.rpo_limit_ms = listed.rpo_limit_ms.map(|ms| ms as f64);
@@ -173,6 +223,7 @@ fn digest(
             id: listed.info.partition,
             leader: listed.info.leader,
             replicas: listed.info.replicas.clone(),
+            bytes: listed.info.bytes,
             is_asleep: listed.asleep,
             lacks_leader: replicas::lacks_leader(listed),
             start: listed.info.start.clone(),

@@ -7,10 +7,11 @@
 //! Tested by `health.rs`.
 
 use super::rates::Requests;
+use super::traffic::Traffic;
 use meridian_admin::fault::ActiveFault;
 use meridian_admin::health::Report;
 use meridian_admin::health::replicas::ReplicaMove;
-use meridian_admin::types::{ClusterStatus, Lag, RouterStatus, TableRoute, Tasks};
+use meridian_admin::types::{ClusterStatus, Lag, Operations, RouterStatus, TableRoute, Tasks};
 use meridian_client::cluster_file::{Cluster, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ const AGE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Poll {
-    /// No poll has ended since polling resumed.
+    /// No poll has ended since a page was opened, or there is no node to ask or no credentials to ask with.
     #[default]
     Pending,
     Succeeded,
@@ -31,17 +32,19 @@ pub enum Poll {
 pub struct Observed<T> {
     pub last: Option<(Arc<T>, Instant)>,
     pub poll: Poll,
+    /// How much longer than usual the data is current, because the next poll is not due before.
+    pub grace: Duration,
 }
 
 impl<T> Default for Observed<T> {
     fn default() -> Self {
-        Observed { last: None, poll: Poll::Pending }
+        Observed { last: None, poll: Poll::Pending, grace: Duration::ZERO }
     }
 }
 
 impl<T> Clone for Observed<T> {
     fn clone(&self) -> Self {
-        Observed { last: self.last.clone(), poll: self.poll.clone() }
+        Observed { last: self.last.clone(), poll: self.poll.clone(), grace: self.grace }
     }
 }
 
@@ -52,6 +55,7 @@ impl<T> Observed<T> {
                 *self = Observed {
                     last: Some((Arc::new(value), Instant::now())),
                     poll: Poll::Succeeded,
+                    grace: Duration::ZERO,
                 }
             }
             Err(error) => self.poll = Poll::Failed(error),
@@ -68,7 +72,8 @@ impl<T> Observed<T> {
     }
 
     pub fn current(&self) -> Option<&T> {
-        self.latest().filter(|_| self.poll == Poll::Succeeded && self.age() < Some(AGE_MAX))
+        self.latest()
+            .filter(|_| self.poll == Poll::Succeeded && self.age() < Some(AGE_MAX + self.grace))
     }
 
     pub fn error(&self) -> Option<&str> {
@@ -86,6 +91,7 @@ pub struct NodeView {
     pub disk_free_bytes: Option<f64>,
     pub clock_ahead_ms: Option<f64>,
     pub resident_bytes: Option<f64>,
+    pub replica_bytes: Option<f64>,
     pub cpu_ms: Option<f64>,
     /// The processor time since the previous poll, as a percentage of one core.
     pub cpu_percent: Option<f64>,
@@ -93,6 +99,8 @@ pub struct NodeView {
     pub counters: Requests,
     pub rates: Option<Requests>,
     pub faults: Vec<ActiveFault>,
+    /// False if the node was not asked for its faults, or did not list them.
+    pub knows_faults: bool,
     /// None if the node does not list them.
     pub tasks: Option<Tasks>,
 }
@@ -126,6 +134,7 @@ pub struct Placement {
 
 #[derive(Default)]
 pub struct TableView {
+    pub id: u64,
     pub status: String,
     /// The regions of a global table.
     pub replicas: Vec<String>,
@@ -143,6 +152,7 @@ pub struct Partition {
     pub id: u64,
     pub leader: Option<u64>,
     pub replicas: Vec<u64>,
+    pub bytes: Option<u64>,
     pub is_asleep: bool,
     pub lacks_leader: bool,
     /// The hash at which its range starts; empty from older releases.
@@ -154,6 +164,8 @@ pub struct Partition {
 pub struct RouterView {
     /// None for a release whose metrics do not show it.
     pub status: Option<RouterStatus>,
+    /// Its failovers since it started.
+    pub moves: Option<f64>,
     pub counters: Requests,
     pub rates: Option<Requests>,
 }
@@ -165,13 +177,23 @@ pub struct Snapshot {
     pub regions: BTreeMap<String, Observed<RegionView>>,
     /// By admin URL.
     pub routers: BTreeMap<String, Observed<RouterView>>,
+    /// By region.
+    pub operations: BTreeMap<String, Observed<Operations>>,
+    pub traffic: Observed<Traffic>,
 }
 
 impl Snapshot {
     /// Nothing is known yet.
     pub fn of(cluster: Arc<Cluster>) -> Snapshot {
-        let (nodes, regions, routers) = Default::default();
-        let mut snapshot = Snapshot { cluster: Arc::clone(&cluster), nodes, regions, routers };
+        let (nodes, regions, routers, operations, traffic) = Default::default();
+        let mut snapshot = Snapshot {
+            cluster: Arc::clone(&cluster),
+            nodes,
+            regions,
+            routers,
+            operations,
+            traffic,
+        };
         snapshot.set_cluster(cluster);
         snapshot
     }
@@ -179,7 +201,9 @@ impl Snapshot {
     pub fn set_cluster(&mut self, cluster: Arc<Cluster>) {
         let (mut nodes, mut regions) =
             (std::mem::take(&mut self.nodes), std::mem::take(&mut self.regions));
+        self.operations.retain(|name, _| cluster.region(name).is_ok());
         for region in &cluster.regions {
+            self.operations.entry(region.name.clone()).or_default();
             self.regions
                 .insert(region.name.clone(), regions.remove(&region.name).unwrap_or_default());
             for node in &region.nodes {
@@ -206,6 +230,18 @@ impl Snapshot {
 
     pub fn ready_nodes(&self, region: &str) -> Vec<&Node> {
         self.nodes_of(region).iter().filter(|node| self.is_ready(node.id) == Some(true)).collect()
+    }
+
+    /// The admin URLs of the region's nodes, except those that were not ready at their last poll.
+    pub fn admin_urls(&self, region: &str) -> Vec<String> {
+        let may_be_ready = |observed: &Observed<NodeView>| match observed.poll {
+            Poll::Pending => true,
+            Poll::Succeeded => observed.latest().is_some_and(|view| view.unready.is_none()),
+            Poll::Failed(_) => false,
+        };
+        let nodes = self.nodes_of(region).iter();
+        let nodes = nodes.filter(|node| self.nodes.get(&node.id).is_some_and(may_be_ready));
+        nodes.map(|node| node.admin.clone()).collect()
     }
 
     /// Whether no node of the region is ready.
@@ -240,6 +276,12 @@ impl Snapshot {
     /// The region to which the first responsive router sends traffic.
     pub fn routed_region(&self) -> Option<&str> {
         self.router_statuses().next().map(|(status, _)| status.region.as_str())
+    }
+
+    /// The region that serves the clients of a drill, which use the router of the cluster file.
+    pub fn drill_region(&self) -> Option<&str> {
+        let router = self.routers.get(self.cluster.router_admin.as_ref()?)?.current()?;
+        Some(router.status.as_ref()?.region.as_str())
     }
 
     pub fn is_abandoned(&self, region: &str) -> bool {

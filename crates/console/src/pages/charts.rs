@@ -1,7 +1,10 @@
 //! The charts of the console's history.
+//!
+//! Tested by `tests/console/test_console_history.py`.
 
 use super::widgets::tabs;
-use crate::monitor::history::Series;
+use crate::monitor::history::events::{Change, Kind};
+use crate::monitor::history::{Metric, Scope, Series};
 use crate::visit::Visit;
 use maud::{Markup, PreEscaped};
 use meridian_drill::report::chart::{Line, TimeChart};
@@ -10,50 +13,95 @@ use std::time::Instant;
 /// The widths of a chart that fills a row, and of one that fills half of it, in user units.
 pub const WIDE: f64 = 1100.0;
 pub const HALF: f64 = 540.0;
-/// The value of the parameter `span`, its label, and its seconds. The first is the default.
-const SPANS: [(&str, &str, f64); 3] =
-    [("", "1 min", 60.0), ("10m", "10 min", 600.0), ("1h", "1 hour", 3600.0)];
+/// A chart with this unit shows the multiple of it that suits its values.
+pub const BYTES: &str = "bytes";
 /// Each has its own color and dash pattern.
 const CLASSES: [&str; 6] = ["s1", "s2", "s3", "s4", "s5", "s6"];
+/// A chart marks only the latest events, and names them only if they are few.
+const MARKS_MAX: usize = 100;
+const LABELS_MAX: usize = 10;
+
+/// The period that a page shows.
+#[derive(Clone, Copy)]
+pub struct Span {
+    /// The value of the parameter `span`.
+    pub name: &'static str,
+    label: &'static str,
+    pub seconds: f64,
+}
+
+impl Span {
+    pub const MINUTE: Span = Span { name: "1m", label: "1 min", seconds: 60.0 };
+    pub const TEN_MINUTES: Span = Span { name: "10m", label: "10 min", seconds: 600.0 };
+    pub const DAY: Span = Span { name: "24h", label: "24 hours", seconds: 86_400.0 };
+    const ALL: [Span; 5] = [
+        Span::MINUTE,
+        Span::TEN_MINUTES,
+        Span { name: "1h", label: "1 hour", seconds: 3600.0 },
+        Span { name: "6h", label: "6 hours", seconds: 21_600.0 },
+        Span::DAY,
+    ];
+
+    pub fn chosen(visit: &Visit, default: Span) -> Span {
+        let name = visit.parameters.text("span");
+        Span::ALL.into_iter().find(|span| span.name == name).unwrap_or(default)
+    }
+
+    pub fn tabs(self, visit: &Visit) -> Markup {
+        let tab = |span: Span| {
+            let href = visit.parameters.link_with(visit.path, &[("span", span.name), ("page", "")]);
+            (span.label.to_owned(), href, span.name == self.name)
+        };
+        tabs("Time span", Span::ALL.map(tab))
+    }
+}
 
 /// Lines, each with its name.
 pub type Named = Vec<(String, Series)>;
 
-fn span_s(visit: &Visit) -> f64 {
-    SPANS.iter().find(|span| span.0 == visit.parameters.text("span")).unwrap_or(&SPANS[0]).2
+/// Several metrics of one subject.
+pub fn metrics(scope: Scope, subject: &str, lines: &[(&str, Metric)]) -> Named {
+    let series = |metric: Metric| Series { scope, subject: subject.to_owned(), metric };
+    lines.iter().map(|(name, metric)| ((*name).to_owned(), series(*metric))).collect()
 }
 
-pub fn span_tabs(visit: &Visit) -> Markup {
-    let tab = |(value, label, seconds): (&str, &str, f64)| {
-        (
-            label.to_owned(),
-            visit.parameters.link_with(visit.path, &[("span", value)]),
-            seconds == span_s(visit),
-        )
-    };
-    tabs("Time span", SPANS.map(tab))
+/// One metric of several subjects.
+pub fn subjects<'n>(scope: Scope, names: impl Iterator<Item = &'n str>, metric: Metric) -> Named {
+    names
+        .map(|name| (name.to_owned(), Series { scope, subject: name.to_owned(), metric }))
+        .collect()
 }
 
 pub fn requests_by_region(visit: &Visit) -> Named {
-    let line = |name: &str| (name.to_owned(), Series::Requests { region: name.to_owned() });
-    visit.snapshot.region_names().into_iter().map(line).collect()
+    subjects(Scope::Region, visit.snapshot.region_names().into_iter(), Metric::Requests)
 }
 
-/// A chart of the chosen span up to now. A wide one names the changes of regions and routers.
-pub fn recent(visit: &Visit, (title, unit): (&str, &str), width: f64, lines: &Named) -> Markup {
-    let (now, span_s) = (Instant::now(), span_s(visit));
-    let events = visit.app.monitor.with_history(|history| history.events(now));
-    let events: Vec<(f64, &str)> = events.iter().map(|(at, what)| (*at, what.as_str())).collect();
+/// A chart of a span up to now, which marks the changes of regions and routers. A wide one names them.
+pub fn recent(
+    visit: &Visit,
+    span: Span,
+    (title, unit): (&str, &str),
+    width: f64,
+    lines: &Named,
+) -> Markup {
+    let now = Instant::now();
+    let is_marked = |change: &Change| matches!(change.kind, Kind::Region | Kind::Router);
+    let (events, now_s) = visit.app.monitor.with_history(|history| {
+        (history.events(now, span.seconds, is_marked), history.seconds(now))
+    });
+    let latest = events.iter().take(MARKS_MAX).rev();
+    let marks: Vec<(f64, &str)> =
+        latest.map(|event| (event.at_s - now_s, event.change.text.as_str())).collect();
     let chart = TimeChart {
         title,
         unit,
-        span: (-span_s, 0.0),
+        span: (-span.seconds, 0.0),
         ends_now: true,
         width,
         height: 110.0,
         ceiling: f64::MAX,
-        events: &events,
-        labelled: width == WIDE,
+        events: &marks,
+        labelled: width == WIDE && marks.len() <= LABELS_MAX,
         band: None,
     };
     draw(visit, &chart, lines, now, 0.0)
@@ -66,12 +114,17 @@ pub fn draw(visit: &Visit, chart: &TimeChart, lines: &Named, now: Instant, now_s
             .app
             .monitor
             .with_history(|history| history.points(series, now, now_s - chart.span.0));
-        Line {
-            name,
-            class,
-            points: points.into_iter().map(|(at, value)| (at + now_s, value)).collect(),
-        }
+        Line { name, class, points }
     });
+    let mut lines: Vec<Line> = lines.collect();
+    let values = lines.iter().flat_map(|line| &line.points).filter_map(|point| point.1);
+    let highest = values.fold(0.0, f64::max);
+    let mut multiples = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)].into_iter();
+    let multiple = multiples.find(|(_, size)| chart.unit == BYTES && highest >= *size);
+    let (unit, size) = multiple.unwrap_or((chart.unit, 1.0));
+    for point in lines.iter_mut().flat_map(|line| &mut line.points) {
+        *point = (point.0 + now_s, point.1.map(|value| value / size));
+    }
     // The chart escapes all its texts.
-    PreEscaped(chart.draw(&lines.collect::<Vec<_>>()))
+    PreEscaped(TimeChart { unit, ..*chart }.draw(&lines))
 }

@@ -23,10 +23,11 @@ pub enum Section {
     Backups,
     Drills,
     Operations,
+    Events,
     Other,
 }
 
-const NAVIGATION: [(Section, &str, &str); 9] = [
+const NAVIGATION: &[(Section, &str, &str)] = &[
     (Section::Overview, "Overview", "/"),
     (Section::Nodes, "Nodes", "/nodes"),
     (Section::Tables, "Tables", "/tables"),
@@ -36,6 +37,7 @@ const NAVIGATION: [(Section, &str, &str); 9] = [
     (Section::Backups, "Backups", "/backups"),
     (Section::Drills, "Drills", "/drills"),
     (Section::Operations, "Operations", "/operations"),
+    (Section::Events, "Events", "/events"),
 ];
 
 pub struct Page {
@@ -129,7 +131,7 @@ fn header(visit: &Visit, current: Section) -> Markup {
         header {
             a.brand href="/" { img src="/icon.svg" alt="" width="22" height="22"; "Meridian" }
             nav aria-label="Sections" {
-                @for (section, name, href) in NAVIGATION {
+                @for (section, name, href) in NAVIGATION.iter().copied() {
                     a href=(href) aria-current=[(section == current).then_some("page")] { (name) }
                 }
             }

@@ -1,5 +1,6 @@
 //! The names of a region's tables, and requests for one page of them.
 
+use crate::monitor::snapshot::Poll;
 use crate::pages::widgets::hidden;
 use crate::visit::Visit;
 use futures_util::future::join_all;
@@ -23,8 +24,12 @@ pub fn polled<'v>(visit: &'v Visit, region: &str) -> impl Iterator<Item = &'v st
 /// The tables whose names contain the parameter `table`.
 pub async fn matching(visit: &Visit<'_>, region: &str) -> Result<Vec<String>, String> {
     // Listing thousands of tables takes one round trip for each hundred.
+    let known: Vec<String> = polled(visit, region).map(str::to_owned).collect();
+    let is_pending = visit.snapshot.regions.get(region).is_some_and(|it| it.poll == Poll::Pending);
     let mut names = match visit.snapshot.latest_region(region) {
-        Some(_) => polled(visit, region).map(str::to_owned).collect(),
+        // The last poll was a background one, and can be a minute old.
+        Some(_) if is_pending => listed(visit, region).await.unwrap_or(known),
+        Some(_) => known,
         None => listed(visit, region).await?,
     };
     let wanted = visit.parameters.text("table").trim().to_lowercase();

@@ -3,7 +3,9 @@
 pub mod backups;
 mod charts;
 pub mod drills;
+pub mod events;
 mod format;
+pub mod history;
 pub mod items;
 pub mod layout;
 mod listing;

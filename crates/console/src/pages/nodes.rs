@@ -6,6 +6,7 @@ use super::format::{self, UNKNOWN, count, known};
 use super::layout::{Page, Section};
 use super::widgets::{self, Tone, badge, review_button, staleness};
 use crate::monitor::snapshot::{NodeView, Observed, Poll, Snapshot};
+use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
 use meridian_admin::health::replicas::ReplicaMove;
@@ -73,7 +74,7 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
     let (fields, name) = (id.to_string(), format!("node {id}"));
     html! {
         tr.stale[current.is_none()] data-node=(id) {
-            th scope="row" { (id) }
+            th scope="row" { a href=(link("/node", &[("id", &fields)])) title="Charts and events" { span.unseen { "History of node " } (id) } }
             td { (state(observed, record)) }
             td { (addresses(record)) }
             td { (record.map_or(UNKNOWN, |node| &node.zone)) }

@@ -51,7 +51,10 @@ fn start_form(visit: &Visit) -> Result<Markup, Refusal> {
             html! { p { "Drills need a cluster with a router. This command starts one, with its own console:" } (command("meridian playground")) },
         );
     }
-    let chosen = visit.chosen_region()?;
+    let chosen = match visit.snapshot.drill_region() {
+        Some(routed) if visit.parameters.get("region").is_none() => routed,
+        _ => visit.chosen_region()?,
+    };
     Ok(html! {
         form.stack action="/review/drill" {
             fieldset.choices {

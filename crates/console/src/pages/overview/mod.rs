@@ -4,13 +4,13 @@
 
 mod diagram;
 
-use super::charts::{self, HALF, WIDE};
+use super::charts::{self, HALF, Span, WIDE};
 use super::drills::{job, region_buttons};
 use super::format::{self, count, known, plural};
 use super::layout::{Page, Section};
 use super::widgets::{self, Tone, action_form, badge, command, review_button};
 use crate::monitor::health::{self, Verdict};
-use crate::monitor::history::Series;
+use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
@@ -23,6 +23,7 @@ const DRILL_SHOWN_FOR: Duration = Duration::from_secs(600);
 
 pub fn page(visit: &Visit) -> Result<Page, Refusal> {
     visit.require_read()?;
+    let span = Span::chosen(visit, Span::MINUTE);
     let body = html! {
         div.overview {
             div.stack {
@@ -40,8 +41,8 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
             }
         }
         section.card {
-            div.title { h2 { "Traffic" } (charts::span_tabs(visit)) }
-            div #traffic data-live { (traffic(visit)) }
+            div.title { h2 { "Traffic" } (span.tabs(visit)) }
+            div #traffic data-live { (traffic(visit, span)) }
         }
         section.card #faults data-live { (faults(visit)) }
     };
@@ -109,7 +110,7 @@ fn recent_drill(visit: &Visit) -> Markup {
             section.card {
                 h2 { "Watch a region fail" }
                 p {
-                    "Click " strong { "Kill" } " below a region. A drill starts a load, kills the region's nodes, "
+                    "Click " strong { "Kill" } " below the region that has the traffic. A drill starts a load, kills the region's nodes, "
                     "waits for the failover and brings the region back. It then accounts for every write."
                 }
             }
@@ -119,12 +120,13 @@ fn recent_drill(visit: &Visit) -> Markup {
 
 fn region_actions(visit: &Visit, name: &str) -> Markup {
     let snapshot = &visit.snapshot;
-    // A drill refuses a cluster that is not healthy.
+    // The drill measures a failover, so it refuses a standby region, and a cluster that is not healthy.
     let is_well = |name: &&str| {
         widgets::region_state(snapshot, name).0 == Tone::Good && !snapshot.is_abandoned(name)
     };
     let can_kill = visit.app.options.is_playground
         && snapshot.regions.len() > 1
+        && snapshot.drill_region() == Some(name)
         && snapshot.region_names().iter().all(is_well);
     let fields = [("scenario", REGION_LOSS), ("region", name), ("watch", "overview")];
     html! {
@@ -140,19 +142,16 @@ fn region_actions(visit: &Visit, name: &str) -> Markup {
     }
 }
 
-fn traffic(visit: &Visit) -> Markup {
+fn traffic(visit: &Visit, span: Span) -> Markup {
     let rates = visit.snapshot.rates(None);
     let latency = |quantile| {
         known(rates.as_ref().and_then(|rates| rates.latency_ms(quantile)), format::milliseconds)
     };
-    let named =
-        |lines: [(&str, Series); 2]| lines.map(|(name, series)| (name.to_owned(), series)).to_vec();
-    let latencies =
-        named([("median", Series::MedianLatency), ("99th percentile", Series::TailLatency)]);
-    let errors = named([
-        ("refused (4xx)", Series::Refused),
-        ("failed (5xx, not delivered)", Series::Failed),
-    ]);
+    let latencies = [("median", Metric::MedianLatency), ("99th percentile", Metric::TailLatency)];
+    let errors =
+        [("refused (4xx)", Metric::Refused), ("failed (5xx, not delivered)", Metric::Failed)];
+    let [latencies, errors] =
+        [latencies, errors].map(|lines| charts::metrics(Scope::Cluster, "", &lines));
     html! {
         dl.figures {
             div { dt { "Requests/s" } dd { (known(rates.as_ref(), |rates| count(rates.all))) } }
@@ -160,10 +159,10 @@ fn traffic(visit: &Visit) -> Markup {
             div { dt { "99th percentile" } dd { (latency(0.99)) } }
             div { dt { "Failed requests/s at nodes" } dd { (known(rates.as_ref(), |rates| count(rates.failed))) } }
         }
-        (charts::recent(visit, ("Throughput", "requests/s"), WIDE, &charts::requests_by_region(visit)))
+        (charts::recent(visit, span, ("Throughput", "requests/s"), WIDE, &charts::requests_by_region(visit)))
         div.halves {
-            (charts::recent(visit, ("Latency", "ms"), HALF, &latencies))
-            (charts::recent(visit, ("Errors", "requests/s"), HALF, &errors))
+            (charts::recent(visit, span, ("Latency", "ms"), HALF, &latencies))
+            (charts::recent(visit, span, ("Errors", "requests/s"), HALF, &errors))
         }
     }
 }

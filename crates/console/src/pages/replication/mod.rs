@@ -5,11 +5,11 @@
 mod conflicts;
 mod stranded;
 
-use super::charts::{self, WIDE};
+use super::charts::{self, Span, WIDE};
 use super::format::{self, known};
 use super::layout::{Page, Section};
 use super::widgets;
-use crate::monitor::history::Series;
+use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
@@ -31,23 +31,21 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
             }
         },
     };
+    let span = Span::chosen(visit, Span::MINUTE);
     let body = html! {
         section.card {
-            div.title { h2 { "Lag" } (charts::span_tabs(visit)) }
-            div #lag data-live { (lag(visit)) }
+            div.title { h2 { "Lag" } (span.tabs(visit)) }
+            div #lag data-live { (lag(visit, span)) }
         }
         (details)
     };
     Ok(Page::new(Section::Replication, "Replication", body).live(visit, 2, &[("refresh", "lag")]))
 }
 
-fn lag(visit: &Visit) -> Markup {
-    let named = |series: &Series| match series {
-        Series::Lag { origin, target } => Some((format!("{origin} → {target}"), series.clone())),
-        _ => None,
-    };
-    let lines =
-        visit.app.monitor.with_history(|history| history.series().filter_map(named).collect());
+fn lag(visit: &Visit, span: Span) -> Markup {
+    let lines = visit.app.monitor.with_history(|history| {
+        charts::subjects(Scope::Link, history.subjects(Scope::Link), Metric::Lag)
+    });
     let links = visit
         .snapshot
         .region_names()
@@ -76,7 +74,7 @@ fn lag(visit: &Visit) -> Markup {
     };
     html! {
         p.dim { "Every write that is older than the lag has arrived. The lag grows while the source region is unreachable." }
-        (charts::recent(visit, ("Lag of the slowest table", "ms"), WIDE, &lines))
+        (charts::recent(visit, span, ("Lag of the slowest table", "ms"), WIDE, &lines))
         (widgets::table("Lag", &["From", "To", "#Lag", "Slowest table"], rows))
     }
 }

@@ -53,6 +53,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
         div #partitions data-live { (partitions) }
     };
     let controls = html! {
+        @if visit.may_read { a.button href=(link("/table/history", &[("table", name)])) { "History" } }
         a.button href=(link("/backups", &fields)) { "Backups" }
         a.button.primary href=(link("/items", &fields)) { "Browse items" }
     };

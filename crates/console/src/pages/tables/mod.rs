@@ -12,6 +12,7 @@ use super::layout::{Page, Section};
 use super::listing;
 use super::widgets::{self, Tone, action_form, badge, paged, region_tabs, status_badge};
 use crate::api::key_names;
+use crate::monitor::snapshot::TableView;
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
@@ -34,7 +35,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
                 Ok(names) if names.is_empty() => (widgets::empty("No tables were found in this region.")),
                 Ok(names) => {
                     p.dim { (plural(names.len(), "table")) @if visit.may_read { (widgets::if_stale(visit, region)) } }
-                    (widgets::table("Tables", &["Name", "Status", "Key", "#Items", "#Size", "Other regions", ""], rows))
+                    (widgets::table("Tables", &["Name", "Status", "Key", "#Items", "#Size", "Other regions", "Write region", "#RPO limit", ""], rows))
                     (pages)
                 }
             }
@@ -67,8 +68,31 @@ fn row(visit: &Visit, region: &str, name: &str, response: &Result<Value, String>
             td.number { (known(table["ItemCount"].as_f64(), count)) }
             td.number { (known(table["TableSizeBytes"].as_f64(), format::bytes)) }
             td { @if replicas.is_empty() { (UNKNOWN) } @else { (replicas.join(", ")) } }
-            td.actions { a.button href=(link("/items", &fields)) { "Items" span.unseen { " of " (name) } } }
+            td data-column="write-region" { @if let Some(polled) = polled { (write_region(visit, region, polled)) } @else { (UNKNOWN) } }
+            td.number data-column="rpo-limit" { (known(polled, rpo_limit)) }
+            td.actions {
+                @if visit.may_read { a.button href=(link("/table/history", &[("table", name)])) { "History" span.unseen { " of " (name) } } " " }
+                a.button href=(link("/items", &fields)) { "Items" span.unseen { " of " (name) } }
+            }
         }
+    }
+}
+
+fn write_region(visit: &Visit, region: &str, table: &TableView) -> Markup {
+    let is_global = table.is_strong || table.replicas.len() > 1;
+    let only = table.route.write_region.as_deref().or((!is_global).then_some(region));
+    html! {
+        (only.unwrap_or("Any"))
+        @if table.route.is_moving { " " (badge(Tone::Doubtful, "Moving")) }
+        @if only.is_some_and(|name| visit.snapshot.is_down(name)) { " " (badge(Tone::Bad, "Down")) }
+    }
+}
+
+fn rpo_limit(table: &TableView) -> String {
+    match table.rpo_limit_ms {
+        _ if table.is_strong => "0 (strong)".to_owned(),
+        Some(ms) => format::milliseconds(ms),
+        None => "None".to_owned(),
     }
 }
 
