@@ -24,6 +24,8 @@ pub const CLOCK_OFFSET_MS_MAX: i64 = 10 * 60 * 1000;
 pub const DISK_FAULT_MS_MAX: u64 = 10 * 60 * 1000;
 /// Largest delay that a fault adds to a round trip or a sync, ms.
 pub const DELAY_MS_MAX: u64 = 10_000;
+/// Lowest limit on a link, bytes per second. Less would not carry its keepalives and heartbeats.
+pub const BANDWIDTH_BYTES_PER_S_MIN: u64 = 10_000;
 
 /// What a fault does to its target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,18 @@ pub enum FaultKind {
     Delay {
         /// Added to each round trip.
         delay_ms: u64,
+    },
+    /// Peer traffic between the target region and one other region is dropped. Requires feature level 4.
+    Cut {
+        /// The region at the other end of the link.
+        peer_region: String,
+    },
+    /// Peer traffic between the target region and one other region is limited. Requires feature level 4.
+    Bandwidth {
+        /// The region at the other end of the link.
+        peer_region: String,
+        /// The limit of each direction. Each node of the target gets an equal share.
+        bytes_per_s: u64,
     },
     /// Replication to and from the target region stops.
     PauseReplication {
@@ -75,10 +89,22 @@ impl FaultKind {
             FaultKind::Blackhole => "blackhole",
             FaultKind::Isolate { .. } => "isolate",
             FaultKind::Delay { .. } => "delay",
+            FaultKind::Cut { .. } => "cut",
+            FaultKind::Bandwidth { .. } => "bandwidth",
             FaultKind::PauseReplication { .. } => "pause-replication",
             FaultKind::Clock { .. } => "clock",
             FaultKind::FullDisk => "full-disk",
             FaultKind::SlowDisk { .. } => "slow-disk",
+        }
+    }
+
+    /// The other end of the link, if this is the fault of a link between two regions.
+    pub fn peer_region(&self) -> Option<&str> {
+        match self {
+            FaultKind::Cut { peer_region } | FaultKind::Bandwidth { peer_region, .. } => {
+                Some(peer_region.as_str())
+            }
+            _ => None,
         }
     }
 }
@@ -93,6 +119,10 @@ impl fmt::Display for FaultKind {
             FaultKind::SlowDisk { hang: true, .. } => f.write_str(" (hung)"),
             FaultKind::Delay { delay_ms } | FaultKind::SlowDisk { delay_ms, .. } => {
                 write!(f, " ({delay_ms} ms)")
+            }
+            FaultKind::Cut { peer_region } => write!(f, " (link to {peer_region})"),
+            FaultKind::Bandwidth { peer_region, bytes_per_s } => {
+                write!(f, " ({bytes_per_s} bytes/s on the link to {peer_region})")
             }
             FaultKind::PauseReplication { tables } if !tables.is_empty() => {
                 write!(f, " ({})", tables.join(", "))
@@ -198,6 +228,8 @@ fn decode_start(json: &serde_json::Value) -> Result<StartFault, InvalidBody> {
         target: Option<TargetFields>,
         traffic: Option<Traffic>,
         delay_ms: Option<u64>,
+        peer_region: Option<String>,
+        bytes_per_s: Option<u64>,
         tables: Option<Vec<String>>,
         offset_ms: Option<i64>,
         hang: Option<bool>,
@@ -271,6 +303,18 @@ mod tests {
         assert_eq!(request.fault.kind, FaultKind::Isolate { traffic: Traffic::Outbound });
         assert_eq!(request.fault.target.to_string(), "zone a of eu-west-1");
         assert_eq!(serde_json::to_value(&request).unwrap(), body);
+    }
+
+    /// An older node would ignore a new field of `isolate`, and cut every link.
+    #[test]
+    fn the_faults_of_a_link_are_kinds_of_their_own() {
+        let cut = FaultKind::Cut { peer_region: "b".into() };
+        assert_eq!(json!(cut), json!({"kind": "cut", "peer_region": "b"}));
+        let limit = FaultKind::Bandwidth { peer_region: "b".into(), bytes_per_s: 7 };
+        assert_eq!(
+            json!(limit),
+            json!({"kind": "bandwidth", "peer_region": "b", "bytes_per_s": 7})
+        );
     }
 
     #[test]

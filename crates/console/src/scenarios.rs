@@ -13,12 +13,14 @@ macro_rules! shipped {
     };
 }
 
-const SHIPPED: [(&str, &str); 19] = shipped!(
+const SHIPPED: [(&str, &str); 21] = shipped!(
     "clock-skew",
     "control-groups-lost",
     "disk-full",
     "evacuation",
     "hung-node",
+    "link-cut",
+    "link-limited",
     "node-crash",
     "one-way-partition",
     "region-blackhole",

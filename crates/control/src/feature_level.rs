@@ -128,6 +128,8 @@ pub enum Feature {
     SafeDefaults,
     /// The named keys in the health report of every node, so that a node without a report may lack them.
     KeyReports,
+    /// The faults `cut` and `bandwidth`, in `faults.json` and in the list of a node's faults.
+    LinkFaults,
     /// The command that replaces the identity key, and the generation of that key.
     IdentityReset,
     /// The vault in a request to rewrap keys. An older node would rewrap the archive instead.
@@ -205,6 +207,7 @@ impl Feature {
             Feature::VaultRecovery => FeatureLevel(4),
             Feature::SafeDefaults => FeatureLevel(4),
             Feature::KeyReports => FeatureLevel(4),
+            Feature::LinkFaults => FeatureLevel(4),
             Feature::IdentityReset => FeatureLevel(4),
             Feature::VaultRewrap => FeatureLevel(4),
             Feature::PlanAdoption => FeatureLevel(4),
@@ -267,6 +270,7 @@ impl Feature {
             Feature::VaultRecovery => "recovering lost copies and clusters from a vault",
             Feature::SafeDefaults => "recording the defaults of a new cluster",
             Feature::KeyReports => "confirming the key of a table",
+            Feature::LinkFaults => "the fault of a link between two regions",
             Feature::IdentityReset => "resetting the access keys",
             Feature::VaultRewrap => "rewrapping the keys of a vault",
             Feature::PlanAdoption => "`adopt` in a backup plan",

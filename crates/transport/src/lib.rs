@@ -15,7 +15,7 @@
 //! - Types generated from the proto stay in this crate.
 //! - If TLS is required, only a refusal is ever sent without it.
 //! - While the [`Switch`] is on, nothing is read, written, accepted, dialled or closed.
-//! - [`FaultRules`] cut or delay traffic on open and new connections alike, and never reorder it.
+//! - [`FaultRules`] cut, delay or limit traffic on open and new connections alike, and never reorder it.
 //! - Injected delay between regions adds latency but never reduces bandwidth.
 //!
 //! Tested by `tests/` on loopback sockets.
@@ -48,7 +48,7 @@ pub use connection::accept::Acceptor;
 pub use incarnations::{IncarnationTable, Superseded};
 pub use injection::delay::DelayLine;
 pub use injection::delayed_io::DelayedIo;
-pub use injection::faults::{Effect, FaultRules, Impairment};
+pub use injection::faults::{Bandwidth, Effect, FaultRules, Impairment};
 pub use injection::switch::{Switch, SwitchedIo};
 pub use kind::{CallError, Kind};
 pub use meridian_client::Secret;

@@ -36,7 +36,17 @@ impl FaultClient {
 
     /// Responses are in the order of `nodes`.
     pub async fn send_start(&self, nodes: &[u64], request: &StartFault) -> Responses {
-        self.post(nodes, &calls::start_fault(request)).await
+        let mut responses = self.post(nodes, &calls::start_fault(request)).await;
+        for (_, response) in &mut responses {
+            // Earlier releases have no error code for a kind that they do not know.
+            if let Err(CallError::Refused { status: 400, text, .. }) = response
+                && text.contains("unknown variant")
+            {
+                let kind = request.fault.kind.name();
+                *text = format!("its release does not have the fault {kind}; upgrade the cluster");
+            }
+        }
+        responses
     }
 
     /// Responses are in the order of `nodes`.

@@ -21,7 +21,7 @@ use meridian_admin::fault::{
 
 use crate::cluster::admin::{self, Admin};
 use crate::cluster::process::{Process, Signal};
-use crate::faults::netns;
+use crate::faults::{link, netns};
 use crate::safety::journal::Undo;
 use crate::scenario::{Action, Disruption, Step};
 use crate::trials::stage::Stage;
@@ -77,7 +77,18 @@ impl<'a> Injection<'a> {
         let Action::Fault { disruption, scope, duration } = &step.action else {
             bail!("the step is not a fault")
         };
-        let region = stage.region_of(step)?;
+        let (mut region, mut disruption) = (stage.region_of(step)?, disruption.clone());
+        if let Disruption::Admin(
+            FaultKind::Cut { peer_region } | FaultKind::Bandwidth { peer_region, .. },
+        ) = &mut disruption
+        {
+            let cluster = stage.cluster()?;
+            let regions: Vec<&str> = cluster.regions.iter().map(|one| one.name.as_str()).collect();
+            let routed = stage.survey.routed.as_deref();
+            (region, *peer_region) =
+                link::ends((region.as_str(), peer_region.as_str()), &regions, routed)?;
+        }
+        let disruption = &disruption;
         let targets = scope.targets(&region, &stage.survey.nodes, turn)?;
         let in_region = || stage.survey.nodes.iter().filter(|at| at.region == region);
         let hit = in_region().filter(|at| targets.iter().any(|target| target.contains(at)));
@@ -115,6 +126,11 @@ impl<'a> Injection<'a> {
             label,
             warning,
         })
+    }
+
+    /// The other end of the link, if this is the fault of a link.
+    pub fn peer_region(&self) -> Option<&str> {
+        self.disruption.peer_region()
     }
 
     pub fn is_clock(&self) -> bool {
@@ -170,6 +186,10 @@ impl<'a> Injection<'a> {
         };
         let operator = &self.stage.operator;
         operator.record_disruption(&self.region)?;
+        // In a cluster of two regions, either end of a link can be marked Lost.
+        if let Some(peer) = self.peer_region() {
+            operator.record_disruption(peer)?;
+        }
         operator.journal.record(|changes| drop(changes.faults.insert(self.id.clone(), undo)))
     }
 

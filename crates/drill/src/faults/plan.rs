@@ -81,7 +81,11 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
     }
     plan.warnings.extend(write_region_warnings(stage, &unavailable).await?);
     let hits = |region: &String| {
-        stage.scenario.steps().any(|step| stage.region_of(step).is_ok_and(|hit| hit == *region))
+        stage.scenario.steps().any(|step| {
+            // The fault of a link can hit the region as the step's peer region.
+            stage.region_of(step).is_ok_and(|hit| hit == *region)
+                || Injection::plan(stage, step, 0).is_ok_and(|it| it.region == *region)
+        })
     };
     // A table step reaches the clients in any region.
     if let Some(routed) = stage.survey.routed.as_ref().filter(|routed| !hits(routed))

@@ -141,6 +141,8 @@ pub struct Timeline<'a> {
     pub periods: Periods,
     /// When the last failback of each region began.
     failed_back: RefCell<BTreeMap<String, Nanos>>,
+    /// The other end of each link with a fault, by the fault's T0.
+    peer_regions: RefCell<BTreeMap<Nanos, String>>,
 }
 
 impl<'a> Timeline<'a> {
@@ -152,11 +154,17 @@ impl<'a> Timeline<'a> {
             operating: tokio::sync::Mutex::default(),
             periods: Periods::new(stage.clock.now()),
             failed_back: RefCell::default(),
+            peer_regions: RefCell::default(),
         }
     }
 
     pub fn course(&self) -> Ref<'_, Course> {
         self.course.borrow()
+    }
+
+    /// The only region that an event separates from its own, if it is the fault of a link.
+    pub fn peer_region(&self, event: &Event) -> Option<String> {
+        self.peer_regions.borrow().get(&event.began).cloned()
     }
 
     pub fn mark(&self, at: Nanos, label: String) {
@@ -222,6 +230,10 @@ impl<'a> Timeline<'a> {
             label.clone(),
             Event { is_outage, cuts_replication, ..self.event(&injection.region) },
         );
+        if let Some(peer) = injection.peer_region() {
+            let t0 = self.course().events[event].began;
+            self.peer_regions.borrow_mut().insert(t0, peer.to_owned());
+        }
         match injection.hit().await {
             Ok(()) => {}
             // Nodes refuse a clock fault while another fault keeps them from proving that it is safe.

@@ -183,9 +183,11 @@ impl<'a, 'stage> Observer<'a, 'stage> {
     /// Reads, in another region, what the serving region has acknowledged since the last read.
     async fn read_during(&mut self, cut: &Event) -> anyhow::Result<()> {
         let ((region, since), now) = (self.serving, self.stage.clock.now());
-        let Some(other) =
-            (0..self.cluster.regions.len()).find(|other| *other != usize::from(region))
-        else {
+        let peer = self.timeline.peer_region(cut);
+        let Some(other) = (0..self.cluster.regions.len()).find(|other| match &peer {
+            Some(peer) => self.cluster.regions[*other].name == *peer,
+            None => *other != usize::from(region),
+        }) else {
             return Ok(());
         };
         let exposures = &mut self.observed.exposures;

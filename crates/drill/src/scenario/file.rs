@@ -13,7 +13,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use meridian_admin::fault::{DURATION_MS_MAX, FaultKind, Traffic};
 use serde::Deserialize;
 
-use super::{Action, Disruption, Operation, Routing, Scenario, Scope, Step};
+use super::{Action, Disruption, OTHER_REGION, Operation, Routing, Scenario, Scope, Step};
 use crate::cli::args::LoadArgs;
 use crate::cli::durations::span;
 use crate::report::Objectives;
@@ -63,6 +63,8 @@ struct FileStep {
     node: Option<toml::Value>,
     traffic: Option<Traffic>,
     delay: Option<Span>,
+    peer_region: Option<String>,
+    bytes_per_s: Option<u64>,
     hang: Option<bool>,
     offset: Option<String>,
     tables: Option<Vec<String>>,
@@ -116,6 +118,12 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
     let mut labels: Vec<String> = Vec::new();
     for step in &steps {
         let label = match &step.action {
+            // The other end of the link may not be known yet.
+            Action::Fault { disruption: Disruption::Admin(kind), .. }
+                if kind.peer_region().is_some() =>
+            {
+                kind.name().to_owned()
+            }
             Action::Fault { disruption, .. } => disruption.to_string(),
             Action::Operate(operation) => operation.to_string(),
             Action::Route(Routing::Move | Routing::Anywhere) => "table move".to_owned(),
@@ -158,6 +166,8 @@ impl FileStep {
             ("node", self.node.is_some()),
             ("traffic", self.traffic.is_some()),
             ("delay", self.delay.is_some()),
+            ("peer_region", self.peer_region.is_some()),
+            ("bytes_per_s", self.bytes_per_s.is_some()),
             ("hang", self.hang.is_some()),
             ("offset", self.offset.is_some()),
             ("tables", self.tables.is_some()),
@@ -204,7 +214,9 @@ impl FileStep {
             "`for` must be between 3s and 12h"
         );
         let scope = match kind {
-            FaultKind::PauseReplication { .. } => Scope::Region,
+            FaultKind::PauseReplication { .. }
+            | FaultKind::Cut { .. }
+            | FaultKind::Bandwidth { .. } => Scope::Region,
             _ => self.take_scope()?,
         };
         Ok(Action::Fault { disruption: Disruption::Admin(kind), scope, duration: Some(duration) })
@@ -216,6 +228,14 @@ impl FileStep {
             "blackhole" => FaultKind::Blackhole,
             "full-disk" => FaultKind::FullDisk,
             "isolate" => FaultKind::Isolate { traffic: self.traffic.take().unwrap_or_default() },
+            "cut" => FaultKind::Cut { peer_region: self.take_peer_region() },
+            "bandwidth" => FaultKind::Bandwidth {
+                peer_region: self.take_peer_region(),
+                bytes_per_s: self
+                    .bytes_per_s
+                    .take()
+                    .context("give the limit, such as bytes_per_s = 1_000_000")?,
+            },
             "pause-replication" => {
                 FaultKind::PauseReplication { tables: self.tables.take().unwrap_or_default() }
             }
@@ -246,9 +266,13 @@ impl FileStep {
                 FaultKind::Clock { offset_ms: if offset.starts_with('-') { -ms } else { ms } }
             }
             _ => bail!(
-                "unknown fault {name}; use crash, blackhole, isolate, delay, pause-replication, clock, slow-disk or full-disk"
+                "unknown fault {name}; use crash, blackhole, isolate, delay, cut, bandwidth, pause-replication, clock, slow-disk or full-disk"
             ),
         })
+    }
+
+    fn take_peer_region(&mut self) -> String {
+        self.peer_region.take().unwrap_or_else(|| OTHER_REGION.to_owned())
     }
 
     fn take_scope(&mut self) -> anyhow::Result<Scope> {
@@ -344,6 +368,10 @@ mod tests {
             ("fault = 'slow-disk'\nfor = '9s'", "or hang = true"),
             ("fault = 'slow-disk'\nfor = '9s'\nhang = true\ndelay = '1s'", "give either"),
             ("fault = 'crash'\nfor = '9s'\nhang = true", "`hang` does not apply"),
+            ("fault = 'cut'\nfor = '9s'\nzone = 'a'", "`zone` does not apply"),
+            ("fault = 'cut'\nfor = '9s'\nbytes_per_s = 10_000", "`bytes_per_s` does not apply"),
+            ("fault = 'isolate'\nfor = '9s'\npeer_region = 'a'", "`peer_region` does not apply"),
+            ("fault = 'bandwidth'\nfor = '9s'", "such as bytes_per_s"),
             ("fault = 'kill'\nfor = '9s'", "unknown fault kill"),
             ("action = 'evacuate'\nzone = 'a'", "`zone` does not apply to this action"),
             ("action = 'evacuate'\nanywhere = true", "`anywhere` does not apply"),

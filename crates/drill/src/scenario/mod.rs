@@ -170,11 +170,20 @@ impl Disruption {
         }
     }
 
-    /// Whether a region that it hits as a whole acknowledges writes without replicating them.
+    /// Whether a region that it hits as a whole acknowledges writes that another region may lack for long.
     pub fn cuts_replication(&self) -> bool {
         match self {
             Self::Admin(FaultKind::Isolate { traffic }) => *traffic != Traffic::Control,
+            Self::Admin(FaultKind::Cut { .. } | FaultKind::Bandwidth { .. }) => true,
             other => matches!(other, Self::Admin(FaultKind::PauseReplication { .. })),
+        }
+    }
+
+    /// The other end of the link, if this is the fault of a link.
+    pub fn peer_region(&self) -> Option<&str> {
+        match self {
+            Self::Admin(kind) => kind.peer_region(),
+            _ => None,
         }
     }
 }

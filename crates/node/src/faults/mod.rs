@@ -5,6 +5,7 @@ mod network;
 
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Member};
+use meridian_control::feature_level::Feature;
 use meridian_monitors::clocks::ClockHold;
 use meridian_replica::context::NodeContext;
 use meridian_replica::options::DataDir;
@@ -53,6 +54,9 @@ impl Faults {
                 self.check_clock_fault(&fault.target).await
             }
             FaultKind::PauseReplication { tables } => self.check_paused_tables(fault, tables),
+            FaultKind::Cut { peer_region } | FaultKind::Bandwidth { peer_region, .. } => {
+                self.check_link(peer_region)
+            }
             _ => Ok(()),
         }
     }
@@ -66,6 +70,15 @@ impl Faults {
             admin: node.addresses.admin.clone(),
         });
         members.collect()
+    }
+
+    fn check_link(&self, peer_region: &str) -> Result<(), AdminError> {
+        let allowed = self.feature_level().require(Feature::LinkFaults);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        if !self.members().iter().any(|member| member.location.region == peer_region) {
+            return Err(AdminError::Invalid(format!("the cluster has no region {peer_region}")));
+        }
+        Ok(())
     }
 
     fn check_paused_tables(&self, fault: &Fault, tables: &[String]) -> Result<(), AdminError> {

@@ -1,10 +1,11 @@
-//! Turns the faults `isolate`, `delay` and `pause-replication` into rules for the transport and for replication.
+//! Turns the network faults and `pause-replication` into rules for the transport and for replication.
 //!
 //! # Invariants
 //!
 //! - A peer's zone is looked up whenever a rule is applied, so faults can be set before the cluster is known. A peer
 //!   whose zone is unknown is outside every zone.
-//! - Overlapping faults compose: traffic is dropped if any of them drops it, and delays add up.
+//! - Overlapping faults compose: traffic is dropped if any of them drops it, delays add up, and the lowest limit
+//!   of a link applies.
 //!
 //! Tested by `cluster_tests/faults/network_faults.rs` and `cluster_tests/faults/paused_replication.rs`.
 
@@ -16,7 +17,8 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlRequest, GroupStep, decode};
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_replication::paused::ReplicationPause;
-use meridian_transport::{FaultRules, Impairment, Kind};
+use meridian_transport::{Bandwidth, FaultRules, Impairment, Kind};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,16 +28,34 @@ impl Faults {
         let (region, zone) = (self.options.region.clone(), self.options.zone.clone());
         let own = Location { node: self.id().0, region, zone };
         let is_enforced = |fault: &&Fault| {
-            matches!(fault.kind, FaultKind::Isolate { .. } | FaultKind::Delay { .. })
+            (matches!(fault.kind, FaultKind::Isolate { .. } | FaultKind::Delay { .. })
+                || fault.kind.peer_region().is_some())
                 && fault.target.contains(&own)
         };
         let enforced: Vec<Fault> = faults.iter().filter(is_enforced).cloned().collect();
         let rules = (!enforced.is_empty()).then(|| {
-            Arc::new(Rules { faults: enforced, node: Arc::downgrade(&self.replication.node) }) as _
+            let nodes = self.members().iter().filter(|it| it.location.region == own.region).count();
+            let limits = shares(&enforced, nodes).into_iter();
+            let limits =
+                limits.map(|(peer, share)| (peer, Arc::new(Bandwidth::new(share)))).collect();
+            let node = Arc::downgrade(&self.replication.node);
+            Arc::new(Rules { faults: enforced, limits, node }) as _
         });
         self.options.switch.set_rules(rules);
         self.replication.regions.pauses.set(faults.iter().filter_map(pause).collect());
     }
+}
+
+/// The bytes per second that each of a region's `nodes` may use, by the region at the other end of a limited link.
+fn shares(faults: &[Fault], nodes: usize) -> BTreeMap<String, u64> {
+    let mut shares: BTreeMap<String, u64> = BTreeMap::new();
+    for fault in faults {
+        if let FaultKind::Bandwidth { peer_region, bytes_per_s } = &fault.kind {
+            let lowest = shares.entry(peer_region.clone()).or_insert(u64::MAX);
+            *lowest = (*lowest).min(*bytes_per_s / nodes.max(1) as u64);
+        }
+    }
+    shares
 }
 
 fn pause(fault: &Fault) -> Option<ReplicationPause> {
@@ -51,9 +71,11 @@ fn pause(fault: &Fault) -> Option<ReplicationPause> {
     }
 }
 
-/// The isolations and delays whose targets contain this node.
+/// The network faults whose targets contain this node.
 struct Rules {
     faults: Vec<Fault>,
+    /// By the region at the other end of the link.
+    limits: BTreeMap<String, Arc<Bandwidth>>,
     /// Weak, because the node owns the switch that owns the rules.
     node: Weak<NodeContext>,
 }
@@ -84,10 +106,17 @@ impl FaultRules for Rules {
                 sum.inbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Inbound);
                 sum.outbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Outbound);
             }
+            if matches!(&fault.kind, FaultKind::Cut { peer_region } if peer_region == region) {
+                (sum.inbound.is_cut, sum.outbound.is_cut) = (true, true);
+            }
             sum.inbound.delay += round_trip(fault) / 2;
             sum.outbound.delay += round_trip(fault) / 2;
         }
         sum
+    }
+
+    fn bandwidth(&self, region: &str) -> Option<Arc<Bandwidth>> {
+        self.limits.get(region).cloned()
     }
 
     fn client_delay(&self) -> Duration {
@@ -127,5 +156,22 @@ fn is_control(kind: Kind, payload: &[u8]) -> bool {
             ) => true,
             Ok(_) | Err(_) => false,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_of_a_region_share_the_lowest_limit_of_each_link() {
+        let limit = |(peer, bytes_per_s): (&str, u64)| Fault {
+            id: "f".into(),
+            kind: FaultKind::Bandwidth { peer_region: peer.into(), bytes_per_s },
+            target: Target::Region { region: "a".into() },
+        };
+        let faults = [("b", 900), ("b", 300), ("b", 600), ("c", 900)].map(limit);
+        let expected = BTreeMap::from([("b".to_owned(), 100), ("c".to_owned(), 300)]);
+        assert_eq!(shares(&faults, 3), expected);
     }
 }

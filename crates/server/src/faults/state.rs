@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The values of the label `kind`. Each is always exported, so that the end of a fault shows as 0.
-const KINDS: [&str; 8] = [
+const KINDS: [&str; 10] = [
     "crash",
     "blackhole",
     "isolate",
     "delay",
+    "cut",
+    "bandwidth",
     "pause-replication",
     "clock",
     "full-disk",

@@ -156,6 +156,28 @@ async fn invalid_requests_and_dry_runs_change_nothing() {
 }
 
 #[tokio::test]
+async fn the_fault_of_a_link_needs_two_regions_and_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let faults = open(options(Some(dir.path())));
+    let cut = |peer: &str| FaultKind::Cut { peer_region: peer.into() };
+    let limit = |bytes_per_s| FaultKind::Bandwidth { peer_region: "s".into(), bytes_per_s };
+    let of_region = |kind: FaultKind| {
+        let mut start = request(kind.name(), kind, 600_000);
+        start.fault.target = Target::Region { region: "r".into() };
+        start
+    };
+    assert!(refusal(&faults, request("f", cut("s"), 1)).await.contains("whole region"));
+    assert!(refusal(&faults, of_region(cut("r"))).await.contains("a different one"));
+    assert!(refusal(&faults, of_region(limit(9_999))).await.contains("at least 10000"));
+    let started = [of_region(cut("s")), of_region(limit(10_000))];
+    for one in &started {
+        faults.start(one).await.unwrap();
+    }
+    let restored = open(options(Some(dir.path()))).list().faults;
+    assert!(restored.iter().map(|it| &it.fault).eq(started.iter().map(|it| &it.fault)));
+}
+
+#[tokio::test]
 async fn clock_offsets_stay_within_the_limit_whichever_ends_first() {
     let faults = open(options(None));
     faults.start(&clock("ahead", 6)).await.unwrap();

@@ -5,8 +5,8 @@
 use super::FaultOptions;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{
-    CLOCK_OFFSET_MS_MAX, DELAY_MS_MAX, DISK_FAULT_MS_MAX, DURATION_MS_MAX, Fault, FaultKind,
-    StartFault, Target,
+    BANDWIDTH_BYTES_PER_S_MIN, CLOCK_OFFSET_MS_MAX, DELAY_MS_MAX, DISK_FAULT_MS_MAX,
+    DURATION_MS_MAX, Fault, FaultKind, StartFault, Target,
 };
 
 /// Begins the ids of the faults of `/admin/blackhole` and `/admin/fault`.
@@ -75,6 +75,17 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
             (1..=DELAY_MS_MAX).contains(delay_ms),
             format!("the delay must be between 1 and {DELAY_MS_MAX} ms"),
         ),
+        FaultKind::Cut { peer_region } => link(fault, peer_region),
+        FaultKind::Bandwidth { peer_region, bytes_per_s } => {
+            require(
+                *bytes_per_s >= BANDWIDTH_BYTES_PER_S_MIN,
+                format!(
+                    "the limit must be at least {BANDWIDTH_BYTES_PER_S_MIN} bytes per second; to stop all traffic, \
+                     use the fault `cut`"
+                ),
+            )?;
+            link(fault, peer_region)
+        }
         FaultKind::SlowDisk { delay_ms, hang } => {
             require(
                 if *hang { *delay_ms == 0 } else { (1..=DELAY_MS_MAX).contains(delay_ms) },
@@ -106,6 +117,16 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
             )
         }
     }
+}
+
+fn link(fault: &Fault, peer_region: &str) -> Result<(), AdminError> {
+    require(
+        matches!(&fault.target, Target::Region { region } if region != peer_region),
+        format!(
+            "the target of {} must be a whole region, and its peer region a different one",
+            fault.kind.name()
+        ),
+    )
 }
 
 fn data_dir(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {

@@ -1,15 +1,16 @@
-//! Injected network faults: dropped and delayed traffic, without being root.
+//! Injected network faults: dropped, delayed and limited traffic, without being root.
 //!
 //! The node says what happens to which traffic by installing [`FaultRules`] on its [`crate::Switch`]. Every
 //! connection behind that switch follows them at once, whether it is new or already open.
 //!
 //! # Invariants
 //!
-//! - Without rules, a read, a write or a message costs one atomic load.
+//! - Without rules, a read, a write or a message costs at most two atomic loads.
 //! - A change of the rules wakes everything that the previous rules held back.
 //!
 //! Tested by `tests/faults.rs`.
 
+mod bandwidth;
 mod frames;
 mod io;
 
@@ -26,6 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::Kind;
 use crate::poison::lock;
 
+pub use bandwidth::Bandwidth;
 pub(crate) use frames::ImpairedFrames;
 pub(crate) use io::ImpairedIo;
 
@@ -48,6 +50,11 @@ pub struct Impairment {
 pub trait FaultRules: Send + Sync + 'static {
     /// What happens to the traffic with a peer. `node` is 0 if the peer has no id yet.
     fn peer(&self, node: NodeId, region: &str) -> Impairment;
+
+    /// The limit that all connections with the peers of a region share.
+    fn bandwidth(&self, _region: &str) -> Option<Arc<Bandwidth>> {
+        None
+    }
 
     /// The delay of everything that clients send.
     fn client_delay(&self) -> Duration;
@@ -154,7 +161,15 @@ impl Watcher {
         }
     }
 
-    /// Ready at `due`, or when the rules have changed since [`Watcher::impairment`].
+    fn bandwidth(&mut self) -> Option<Arc<Bandwidth>> {
+        let rules = self.rules.borrow_and_update().clone()?;
+        match &*lock(&self.path.party) {
+            Party::Peer(_, region) => rules.bandwidth(region),
+            Party::Client | Party::Unidentified => None,
+        }
+    }
+
+    /// Ready at `due`, or when the rules have changed since they were last read.
     fn poll_until(&mut self, cx: &mut Context<'_>, due: Instant) -> Poll<()> {
         self.alarm.take_if(|(at, _)| *at != due);
         let (_, alarm) = self.alarm.get_or_insert_with(|| {

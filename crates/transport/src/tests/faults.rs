@@ -1,4 +1,4 @@
-//! Injected network faults: cuts, delays and dropped requests.
+//! Injected network faults: cuts, delays, limits and dropped requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +7,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream;
 use meridian_base::NodeId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{TIMEOUT, TWO, address_of, began, config, connected, pair, until};
 use crate::injection::faults::Party;
 use crate::{
-    CallError, Effect, FaultRules, Impairment, Kind, PeerConfig, Peers, Switch, SwitchedIo, Timing,
+    Bandwidth, CallError, Effect, FaultRules, Impairment, Kind, PeerConfig, Peers, Switch,
+    SwitchedIo, Timing,
 };
 
 const CUT: Effect = Effect { is_cut: true, delay: Duration::ZERO };
@@ -35,6 +36,44 @@ impl FaultRules for Rules {
     fn drops(&self, _: Kind, payload: &[u8]) -> bool {
         payload == b"drop"
     }
+}
+
+/// Limits the link to region `a`.
+struct Limit(Arc<Bandwidth>);
+
+impl FaultRules for Limit {
+    fn peer(&self, _: NodeId, _: &str) -> Impairment {
+        Impairment::default()
+    }
+
+    fn bandwidth(&self, region: &str) -> Option<Arc<Bandwidth>> {
+        (region == "a").then(|| self.0.clone())
+    }
+
+    fn client_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn drops(&self, _: Kind, _: &[u8]) -> bool {
+        false
+    }
+}
+
+fn limit(switch: &Switch, bytes_per_s: u64) {
+    switch.set_rules(Some(Arc::new(Limit(Arc::new(Bandwidth::new(bytes_per_s))))));
+}
+
+/// How long it takes to move so many bytes, which must arrive in order.
+async fn transfer(
+    from: &mut (impl AsyncWrite + Unpin),
+    to: &mut (impl AsyncRead + Unpin),
+    count: usize,
+) -> Duration {
+    let sent: Vec<u8> = (0..=250).cycle().take(count).collect();
+    let (mut received, begin) = (vec![0; count], Instant::now());
+    tokio::try_join!(from.write_all(&sent), to.read_exact(&mut received)).unwrap();
+    assert_eq!(received, sent);
+    begin.elapsed()
 }
 
 fn impair(switch: &Switch, inbound: Effect, outbound: Effect) {
@@ -192,6 +231,50 @@ async fn a_dropped_request_times_out_while_others_are_served() {
         assert!(echo(&pair.peers, "drop", SHORT).await.is_err());
         let transfer = pair.peers.transfer(TWO, Kind::Raft, Bytes::from("drop"), stream::empty());
         assert!(transfer.await.is_err());
+        switch.set_rules(None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_connections_of_a_link_share_its_bandwidth_in_each_direction() {
+    let switch = Switch::new();
+    let [mut busy, mut light, mut inward, mut other] = [(); 4].map(|()| peer_socket(&switch));
+    other.0.peer_path().identify(Party::Peer(NodeId(3), "b".into()));
+    limit(&switch, 10_000);
+    let took = tokio::join!(
+        transfer(&mut busy.0, &mut busy.1, 40_000),
+        transfer(&mut light.0, &mut light.1, 10_000),
+        transfer(&mut inward.1, &mut inward.0, 30_000),
+        transfer(&mut other.0, &mut other.1, 40_000),
+    );
+    let seconds = [took.0, took.1, took.2, took.3].map(|time| time.as_secs_f64().round() as u64);
+    assert_eq!(seconds, [5, 2, 3, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_limit_wakes_a_waiting_connection() {
+    let switch = Switch::new();
+    let (mut near, mut far) = peer_socket(&switch);
+    limit(&switch, 1);
+    let ending = async {
+        sleep(SHORT).await;
+        switch.set_rules(None);
+    };
+    let (took, ()) = tokio::join!(transfer(&mut near, &mut far, 10_000), ending);
+    assert!((SHORT..SHORT * 2).contains(&took), "{took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_slows_the_calls_of_open_connections() {
+    let (one, two) = (config(1, "a"), config(2, "a"));
+    let switches = [one.switch.clone(), two.switch.clone()];
+    let pair = pair(one, two).await;
+    echoes(&pair.peers).await;
+    for switch in switches {
+        limit(&switch, 200_000);
+        let (payload, begin) = (Bytes::from(vec![1; 60_000]), Instant::now());
+        assert!(pair.peers.call(TWO, Kind::Item, payload.clone(), TIMEOUT).await == Ok(payload));
+        assert!(begin.elapsed() >= SHORT, "{:?}", begin.elapsed());
         switch.set_rules(None);
     }
 }

@@ -31,6 +31,9 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 const HUNG_SYNC_MS_MIN: u64 = 1_000;
 /// Nodes tolerate smaller clock offsets, so that they have no symptom.
 const CLOCK_OFFSET_MS_MIN: u64 = 1_000;
+/// Even an idle link carries a keepalive within this time.
+const KEEPALIVE_TIME: Duration = Duration::from_millis(700);
+const LIMITED_BYTES_METRIC: &str = "meridian_fault_limited_bytes_total";
 
 /// Probes the nodes until each shows the symptom of the fault, for at most `timeout`. Returns those that never did.
 pub(super) async fn unaffected(
@@ -112,7 +115,13 @@ impl Probe<'_> {
                     .await;
                 Some(!matches!(outcome, Outcome::Ok(_)))
             }
-            FaultKind::Isolate { .. } => self.is_cut_off().await,
+            FaultKind::Isolate { .. } => self.is_cut_off(None).await,
+            FaultKind::Cut { peer_region } => self.is_cut_off(Some(peer_region.as_str())).await,
+            FaultKind::Bandwidth { .. } => {
+                let before = self.limited_bytes().await;
+                tokio::time::sleep(KEEPALIVE_TIME).await;
+                before.zip(self.limited_bytes().await).map(|(before, after)| after > before)
+            }
             FaultKind::PauseReplication { .. } => self.is_unreplicated(endpoint).await?,
             FaultKind::Clock { offset_ms } if offset_ms.unsigned_abs() < CLOCK_OFFSET_MS_MIN => {
                 Some(true)
@@ -148,10 +157,19 @@ impl Probe<'_> {
         status.nodes.into_iter().find(|member| member.location.node == node)
     }
 
-    /// Whether the node and one outside the target have stopped hearing each other, in either direction.
-    async fn is_cut_off(&self) -> Option<bool> {
-        let (_, outside) =
-            self.cluster.nodes().find(|(_, other)| !self.targets.contains(&other.id))?;
+    /// The bytes that the node's connections have carried under a limit.
+    async fn limited_bytes(&self) -> Option<f64> {
+        let page = Admin::of_node(self.cluster, self.node).ok()?.text("/metrics").await.ok()?;
+        let mut values = page.lines().filter_map(|line| line.strip_prefix(LIMITED_BYTES_METRIC));
+        Some(values.find_map(|value| value.trim().parse::<f64>().ok()).unwrap_or(0.0))
+    }
+
+    /// Whether the node and one outside the target, of `region` if that is given, have stopped hearing each other, in
+    /// either direction.
+    async fn is_cut_off(&self, region: Option<&str>) -> Option<bool> {
+        let (_, outside) = self.cluster.nodes().find(|(name, other)| {
+            !self.targets.contains(&other.id) && region.is_none_or(|region| region == *name)
+        })?;
         let (inward, outward) =
             join(self.member(self.node, outside.id), self.member(outside.id, self.node)).await;
         let alive = [inward, outward].map(|member| member.map(|member| member.is_alive));

@@ -49,6 +49,12 @@ pub struct StartArgs {
     /// For slow-disk: syncs block until the fault ends.
     #[arg(long, conflicts_with = "delay")]
     hang: bool,
+    /// For cut and bandwidth: the region at the other end of the link.
+    #[arg(long, value_name = "REGION", conflicts_with_all = ["zone", "node"])]
+    peer_region: Option<String>,
+    /// For bandwidth: the limit of each direction, at least 10000.
+    #[arg(long, value_name = "BYTES")]
+    bytes_per_s: Option<u64>,
     /// For pause-replication: a table to pause; may be repeated [default: all tables].
     #[arg(long, value_name = "TABLE")]
     table: Vec<String>,
@@ -67,6 +73,10 @@ enum Kind {
     Isolate,
     /// Peer and client traffic is delayed.
     Delay,
+    /// Peer traffic between two regions is dropped.
+    Cut,
+    /// Peer traffic between two regions is limited.
+    Bandwidth,
     /// Replication to and from a region stops.
     PauseReplication,
     /// The wall clock is wrong.
@@ -103,6 +113,7 @@ impl StartArgs {
             (self.traffic.is_some(), "--traffic", Kind::Isolate, "isolate"),
             (self.hang, "--hang", Kind::SlowDisk, "slow-disk"),
             (!self.table.is_empty(), "--table", Kind::PauseReplication, "pause-replication"),
+            (self.bytes_per_s.is_some(), "--bytes-per-s", Kind::Bandwidth, "bandwidth"),
             (self.offset.is_some(), "--offset", Kind::Clock, "clock"),
         ] {
             ensure!(!is_given || self.kind == kind, "{option} applies only to the fault {name}");
@@ -111,6 +122,13 @@ impl StartArgs {
             self.delay.is_none() || matches!(self.kind, Kind::Delay | Kind::SlowDisk),
             "--delay applies only to the faults delay and slow-disk"
         );
+        ensure!(
+            self.peer_region.is_none() || matches!(self.kind, Kind::Cut | Kind::Bandwidth),
+            "--peer-region applies only to the faults cut and bandwidth"
+        );
+        let peer_region = || {
+            self.peer_region.clone().context("give the other end of the link with --peer-region")
+        };
         let delay_ms = self.delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         Ok(match self.kind {
             Kind::Crash => FaultKind::Crash,
@@ -118,6 +136,13 @@ impl StartArgs {
             Kind::Isolate => FaultKind::Isolate { traffic: self.traffic.unwrap_or_default() },
             Kind::Delay => FaultKind::Delay {
                 delay_ms: delay_ms.context("the fault delay needs --delay, such as 200ms")?,
+            },
+            Kind::Cut => FaultKind::Cut { peer_region: peer_region()? },
+            Kind::Bandwidth => FaultKind::Bandwidth {
+                peer_region: peer_region()?,
+                bytes_per_s: self
+                    .bytes_per_s
+                    .context("the fault bandwidth needs --bytes-per-s, such as 1000000")?,
             },
             Kind::PauseReplication => FaultKind::PauseReplication { tables: self.table.clone() },
             Kind::Clock => FaultKind::Clock {
@@ -156,6 +181,11 @@ mod tests {
         for (line, fault) in [
             ("clock --offset -5m --node 1 --for 1s", "clock (-300 s) on node 1"),
             ("slow-disk --delay 400ms --node 1 --for 1s", "slow-disk (400 ms) on node 1"),
+            ("cut --region r --peer-region s --for 1s", "cut (link to s) on r"),
+            (
+                "bandwidth --region r --peer-region s --bytes-per-s 20000 --for 1s",
+                "bandwidth (20000 bytes/s on the link to s) on r",
+            ),
             ("slow-disk --hang --region r --for 1s", "slow-disk (hung) on r"),
             ("isolate --traffic inbound --region r --for 1s", "isolate (inbound) on r"),
             ("delay --delay 0.2s --region r --zone a --for 1s", "delay (200 ms) on zone a of r"),
@@ -173,6 +203,11 @@ mod tests {
             "crash --node 1 --zone a --for 1s",
             "crash --node 1 --for 1s --delay 1s",
             "clock --node 1 --for 1s",
+            "cut --region r --for 1s",
+            "cut --node 1 --peer-region s --for 1s",
+            "cut --region r --peer-region s --bytes-per-s 20000 --for 1s",
+            "bandwidth --region r --peer-region s --for 1s",
+            "isolate --region r --peer-region s --for 1s",
             "delay --node 1 --for 1s",
             "delay --node 1 --for 1s --hang",
             "slow-disk --node 1 --for 1s",

@@ -1,4 +1,4 @@
-//! The faults `isolate` and `delay`.
+//! The faults `isolate`, `delay`, `cut` and `bandwidth`.
 
 use crate::cluster_tests::harness::testing::{Cluster, eventually, region_fault};
 use crate::cluster_tests::list;
@@ -108,5 +108,35 @@ async fn delays_add_up_and_round_trips_are_reported() {
         succeeded
     })
     .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fault_of_a_link_affects_only_its_two_regions() {
+    let cluster = Cluster::global_table(3).await;
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    let cut = |peer: &str| region_fault(FaultKind::Cut { peer_region: peer.into() }, 1);
+    let refusal = one.faults.check_fault(&cut("mars")).await.unwrap_err();
+    assert!(refusal.to_string().contains("no region mars"), "{refusal}");
+    one.faults.check_fault(&cut("region-2")).await.unwrap();
+    one.faults.set_network_faults(&[cut("region-2")]);
+    cluster.put(1, "a", "from 1").await;
+    cluster.put(2, "b", "from 2").await;
+    cluster.shows(3, "a", "from 1").await;
+    cluster.shows(3, "b", "from 2").await;
+    eventually("both sides notice", async || !one.answers(two.id()) && !two.answers(one.id()))
+        .await;
+    assert_eq!((cluster.get(2, "a").await, cluster.get(1, "b").await), (None, None));
+
+    let limit = FaultKind::Bandwidth { peer_region: "region-2".into(), bytes_per_s: 20_000 };
+    one.faults.set_network_faults(&[region_fault(limit, 1)]);
+    cluster.shows(2, "a", "from 1").await;
+    // About 30,000 characters, which hold 12,000 bytes that no compression removes.
+    let mixed = |n: u64| n.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_pow(3).to_string();
+    let (value, began) = ((1..=1_500).map(mixed).collect::<String>(), meridian_runtime::now());
+    cluster.put(1, "large", &value).await;
+    cluster.shows(2, "large", &value).await;
+    assert!(began.elapsed() >= Duration::from_millis(500), "{:?}", began.elapsed());
+    one.faults.set_network_faults(&[]);
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A socket under the fault rules: either direction can be cut, and what arrives can be delayed.
+//! A socket under the fault rules: either direction can be cut or limited, and what arrives can be delayed.
 //!
 //! # Invariants
 //!
@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::{Effect, Impairment, Path, Watcher};
+use super::{Bandwidth, Effect, Impairment, Path, Watcher};
 
 /// A connection that has been cut for this long fails. Both ends have given it up as silent by then.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,11 +35,26 @@ struct Gate {
     watcher: Watcher,
     direction: fn(Impairment) -> Effect,
     cut_since: Option<Instant>,
+    /// When a limited link has carried the last transfer.
+    next_turn: Option<Instant>,
 }
 
 impl Gate {
     fn new(path: Path, direction: fn(Impairment) -> Effect) -> Gate {
-        Gate { watcher: Watcher::new(path), direction, cut_since: None }
+        Gate { watcher: Watcher::new(path), direction, cut_since: None, next_turn: None }
+    }
+
+    /// Ready, with the limit in effect, when the connection may transfer again.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<Bandwidth>>> {
+        while self.watcher.is_active() {
+            let Some(bandwidth) = self.watcher.bandwidth() else { break };
+            let Some(due) = self.next_turn.filter(|due| *due > Instant::now()) else {
+                return Poll::Ready(Some(bandwidth));
+            };
+            ready!(self.watcher.poll_until(cx, due));
+        }
+        self.next_turn = None;
+        Poll::Ready(None)
     }
 
     /// Ready, with the delay in effect, while the direction is not cut.
@@ -96,6 +112,29 @@ impl<T: Send + 'static> ImpairedIo<T> {
 }
 
 impl<T: AsyncRead + Unpin + Send + 'static> ImpairedIo<T> {
+    /// Reads what has waited for the delay.
+    fn poll_delayed(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            let delay = ready!(self.inbound.poll_open(cx))?;
+            if !delay.is_zero() {
+                self.fill(cx);
+            }
+            let due = match self.held.front() {
+                Some((arrived, _)) => *arrived + delay,
+                None if delay.is_zero() => return Pin::new(self.inner_mut()).poll_read(cx, buf),
+                None => return Poll::Pending,
+            };
+            if due <= Instant::now() {
+                return Poll::Ready(self.release(buf));
+            }
+            ready!(self.inbound.watcher.poll_until(cx, due));
+        }
+    }
+
     /// Moves everything that has arrived into the delay line.
     fn fill(&mut self, cx: &mut Context<'_>) {
         let mut chunk = [0; CHUNK_BYTES];
@@ -150,21 +189,16 @@ impl<T: AsyncRead + Unpin + Send + 'static> AsyncRead for ImpairedIo<T> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        loop {
-            let delay = ready!(self.inbound.poll_open(cx))?;
-            if !delay.is_zero() {
-                self.fill(cx);
-            }
-            let due = match self.held.front() {
-                Some((arrived, _)) => *arrived + delay,
-                None if delay.is_zero() => return Pin::new(self.inner_mut()).poll_read(cx, buf),
-                None => return Poll::Pending,
-            };
-            if due <= Instant::now() {
-                return Poll::Ready(self.release(buf));
-            }
-            ready!(self.inbound.watcher.poll_until(cx, due));
-        }
+        let Some(bandwidth) = ready!(self.inbound.poll_turn(cx)) else {
+            return self.poll_delayed(cx, buf);
+        };
+        let room = buf.remaining().min(bandwidth.inbound.turn_bytes());
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(room));
+        ready!(self.poll_delayed(cx, &mut part))?;
+        let count = part.filled().len();
+        buf.advance(count);
+        self.inbound.next_turn = Some(bandwidth.inbound.charge(count));
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -174,8 +208,15 @@ impl<T: AsyncWrite + Unpin + Send + 'static> AsyncWrite for ImpairedIo<T> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        let bandwidth = ready!(self.outbound.poll_turn(cx));
         ready!(self.outbound.poll_open(cx))?;
-        Pin::new(self.inner_mut()).poll_write(cx, buf)
+        let Some(bandwidth) = bandwidth else {
+            return Pin::new(self.inner_mut()).poll_write(cx, buf);
+        };
+        let part = &buf[..buf.len().min(bandwidth.outbound.turn_bytes())];
+        let count = ready!(Pin::new(self.inner_mut()).poll_write(cx, part))?;
+        self.outbound.next_turn = Some(bandwidth.outbound.charge(count));
+        Poll::Ready(Ok(count))
     }
 
     fn poll_write_vectored(
@@ -183,6 +224,10 @@ impl<T: AsyncWrite + Unpin + Send + 'static> AsyncWrite for ImpairedIo<T> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if ready!(self.outbound.poll_turn(cx)).is_some() {
+            let first = bufs.iter().find(|buf| !buf.is_empty());
+            return self.poll_write(cx, first.map_or(&[][..], |buf| &buf[..]));
+        }
         ready!(self.outbound.poll_open(cx))?;
         Pin::new(self.inner_mut()).poll_write_vectored(cx, bufs)
     }

@@ -1,0 +1,46 @@
+//! The two regions between which a step cuts or limits the link.
+
+use anyhow::{Context as _, ensure};
+
+use crate::scenario::OTHER_REGION;
+
+/// The target and the peer region of a step in `region`. If the router uses one of them, that is the target, because
+/// the RPO is measured on the writes of a fault's target.
+pub(super) fn ends(
+    (region, peer): (&str, &str),
+    regions: &[&str],
+    routed: Option<&str>,
+) -> anyhow::Result<(String, String)> {
+    let peer = if peer == OTHER_REGION && !regions.contains(&peer) {
+        let other = regions.iter().copied().find(|other| *other != region);
+        other.context("the fault of a link needs a second region")?
+    } else {
+        peer
+    };
+    ensure!(
+        peer != region && regions.contains(&peer),
+        "`peer_region` is {peer}, but must be a region other than {region}; the cluster has {}",
+        regions.join(", ")
+    );
+    let (target, peer) = if routed == Some(peer) { (peer, region) } else { (region, peer) };
+    Ok((target.to_owned(), peer.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_routed_end_of_a_link_is_its_target() {
+        let resolved = |step: (&str, &str)| match ends(step, &["a", "b", "c"], Some("a")) {
+            Ok((target, peer)) => format!("{target} to {peer}"),
+            Err(error) => error.to_string(),
+        };
+        assert_eq!(resolved(("a", OTHER_REGION)), "a to b");
+        assert_eq!(resolved(("c", "a")), "a to c");
+        assert_eq!(resolved(("c", "b")), "c to b");
+        assert!(resolved(("a", "a")).contains("other than a"));
+        assert!(resolved(("a", "mars")).contains("the cluster has a, b, c"));
+        assert!(ends(("a", OTHER_REGION), &["a"], None).is_err());
+    }
+}
