@@ -1,4 +1,5 @@
-//! `dev --trigger` and `dev --kinesis`. A table's trigger and its destination are both named `dev.TABLE`.
+//! `--trigger` of `dev` and `playground`, and `dev --kinesis`. A table's trigger and its destination are both named
+//! `dev.TABLE`.
 //!
 //! Tested by `tests/operations/triggers/`.
 
@@ -21,11 +22,13 @@ const PREFIX: &str = "dev.";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+pub type Destinations = BTreeMap<String, DestinationConfig>;
+
 pub fn destinations(
     triggers: &[String],
     kinesis: Option<&str>,
     double_base64: bool,
-) -> anyhow::Result<BTreeMap<String, DestinationConfig>> {
+) -> anyhow::Result<Destinations> {
     let checked = |flag: &str, config: DestinationConfig| match config.problems().next() {
         Some((setting, rule)) => bail!("{flag}: the {setting} {rule}"),
         None => Ok(config),
@@ -68,44 +71,65 @@ fn handler(url: &str) -> DestinationConfig {
     }
 }
 
-/// Creates the triggers of the command line, and deletes those of an earlier one. The others keep their position.
-pub async fn apply(
-    node: &Node,
-    destinations: &BTreeMap<String, DestinationConfig>,
-) -> anyhow::Result<()> {
-    let global = node.control.global_state();
-    let obsolete = global
-        .triggers()
-        .keys()
+/// What makes a cluster's triggers match the command line.
+pub struct Changes {
+    pub deletions: Vec<DeleteTriggerRequest>,
+    pub creations: Vec<CreateTriggerRequest>,
+}
+
+/// The triggers of the command line are created, and those of an earlier one deleted. The others keep their position.
+pub fn changes(
+    destinations: &Destinations,
+    existing: &[String],
+    has_table: impl Fn(&str) -> bool,
+) -> Changes {
+    let obsolete = existing
+        .iter()
         .filter(|name| name.starts_with(PREFIX) && !destinations.contains_key(*name));
-    let deletions =
-        obsolete.map(|name| TriggerCall::Delete(DeleteTriggerRequest { name: name.clone() }));
-    let creations = destinations
-        .keys()
-        .filter(|name| !global.triggers().contains_key(*name))
-        .filter_map(|name| {
+    let deletions = obsolete.map(|name| DeleteTriggerRequest { name: name.clone() });
+    let creations =
+        destinations.keys().filter(|name| !existing.contains(*name)).filter_map(|name| {
             let table = name.strip_prefix(PREFIX)?;
-            Some(TriggerCall::Create(CreateTriggerRequest {
+            Some(CreateTriggerRequest {
                 name: name.clone(),
                 table: table.to_owned(),
                 origin: false,
                 // For a future table both positions are the same, and this one does not delay the start.
-                from_trim_horizon: node.control.region_state().tables().get(table).is_none(),
+                from_trim_horizon: !has_table(table),
                 allow_missing_stream: true,
                 options: TriggerOptions {
                     destination: Some(name.clone()),
                     report_batch_item_failures: Some(true),
                     ..TriggerOptions::default()
                 },
-            }))
+            })
         });
-    let calls =
-        deletions.chain(creations).map(|call| node.call(AdminCall::ChangeTrigger(Box::new(call))));
+    Changes { deletions: deletions.collect(), creations: creations.collect() }
+}
+
+/// Applies the [`changes`] to the node of `dev`.
+pub async fn apply(node: &Node, destinations: &Destinations) -> anyhow::Result<()> {
+    let existing: Vec<String> = node.control.global_state().triggers().keys().cloned().collect();
+    let has_table = |table: &str| node.control.region_state().tables().get(table).is_some();
+    let Changes { deletions, creations } = changes(destinations, &existing, has_table);
+    let deletions = deletions.into_iter().map(TriggerCall::Delete);
+    let calls = deletions
+        .chain(creations.into_iter().map(TriggerCall::Create))
+        .map(|call| node.call(AdminCall::ChangeTrigger(Box::new(call))));
     try_join_all(calls).await.map(drop).context("--trigger")
 }
 
+/// [`report_with`] for the node of `dev`.
+pub async fn report(node: &Node, destinations: &Destinations) -> Infallible {
+    report_with(destinations, || progress::of_region(node)).await
+}
+
 /// Says on stderr when a trigger of the command line lacks its table, stream or handler, and when it has them again.
-pub async fn report(node: &Node, destinations: &BTreeMap<String, DestinationConfig>) -> Infallible {
+/// `rows` returns the progress in every region.
+pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
+    destinations: &Destinations,
+    rows: impl Fn() -> F,
+) -> Infallible {
     let handlers = Vec::from_iter(destinations.iter().filter(|(name, _)| name.starts_with(PREFIX)));
     if handlers.is_empty() {
         return std::future::pending().await;
@@ -117,7 +141,11 @@ pub async fn report(node: &Node, destinations: &BTreeMap<String, DestinationConf
     join_all(probes).await;
     let mut shown = BTreeMap::new();
     loop {
-        for row in progress::of_region(node).await {
+        let mut current = rows().await;
+        // Of the regions of a trigger, one with a problem is shown.
+        current.sort_by_key(|row| (row.trigger.clone(), problem(row).is_none()));
+        current.dedup_by(|later, first| later.trigger == first.trigger);
+        for row in current {
             let Some(table) = row.trigger.strip_prefix(PREFIX) else { continue };
             let problem = problem(&row);
             if shown.insert(row.trigger.clone(), problem.clone()).flatten() != problem {

@@ -29,6 +29,9 @@ pub struct PlaygroundArgs {
     /// data directory].
     #[arg(long, value_name = "DIR")]
     pub vault_dir: Option<PathBuf>,
+    /// Post the stream of a table to a URL as Lambda events; may be repeated.
+    #[arg(long, value_name = "TABLE=URL")]
+    pub trigger: Vec<String>,
     /// Round-trip time between regions.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,

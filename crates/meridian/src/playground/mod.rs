@@ -15,6 +15,7 @@ mod child;
 mod ready;
 mod shape;
 mod supervisor;
+mod triggers;
 
 pub use args::PlaygroundArgs;
 
@@ -132,18 +133,25 @@ async fn play(
     supervisor.start_all().await?;
     ready::found(&supervisor).await?;
     ready::wait(&supervisor).await?;
+    triggers::apply(&supervisor).await?;
     let mut config = shape.router_config(&folder, args.latency);
     config.tls = tls.clone();
     let router = Router::start(config).await?;
     ready::router(&router).await?;
     let control = control(&shape, supervisor.clone(), &tls).await?;
     let cluster = supervisor.publish(&router, control.local()).await?;
-    announce(shell, &supervisor, &cluster, tls.authority_file.as_deref())?;
+    let mut console_url = None;
     if let Some(console) = console {
+        let console = console.start(Source::File(supervisor.cluster_file())).await?;
+        console_url = Some(console.url().to_owned());
         // Fails only if the playground is stopping.
-        let _ = started.send(console.start(Source::File(supervisor.cluster_file())).await?);
+        let _ = started.send(console);
     }
-    let result = watch(&supervisor, ended).await;
+    announce(shell, &supervisor, &cluster, console_url.as_deref(), tls.authority_file.as_deref())?;
+    let result = tokio::select! {
+        result = watch(&supervisor, ended) => result,
+        never = triggers::report(&supervisor) => match never {},
+    };
     router.stop(ROUTER_STOP_TIMEOUT).await;
     result
 }
@@ -183,11 +191,15 @@ fn announce(
     shell: &Shell,
     supervisor: &Supervisor,
     cluster: &Cluster,
+    console_url: Option<&str>,
     authority: Option<&Path>,
 ) -> anyhow::Result<()> {
     let value = serde_json::to_value(cluster)?;
     output::result(shell.output, &value, |_| {
         let mut text = format!("router  {}\n", cluster.router);
+        if let Some(url) = console_url {
+            text.push_str(&format!("console {url}\n"));
+        }
         for region in &cluster.regions {
             text.push_str(&format!("\n{}\n", region.name));
             for node in &region.nodes {

@@ -298,6 +298,7 @@ mod tests {
             base_port: None,
             data_dir: None,
             vault_dir: None,
+            trigger: Vec::new(),
             latency: Duration::ZERO,
             engine: None,
             partitions: None,

@@ -8,6 +8,7 @@
 use super::args::PlaygroundArgs;
 use super::child::Kept;
 use super::shape::{Shape, Spot, local};
+use crate::node::dev_triggers::{self, Destinations};
 use crate::node::launch::REHEARSES;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
@@ -53,6 +54,8 @@ const ENDS_MAX: usize = 1024;
 pub(super) struct Supervisor {
     folder: PathBuf,
     vault: VaultConfig,
+    /// Those of `--trigger`.
+    destinations: Destinations,
     program: PathBuf,
     latency: Duration,
     /// The file of the access keys of clients.
@@ -100,6 +103,7 @@ impl Supervisor {
         let supervisor = Supervisor {
             folder: folder.to_owned(),
             vault: crate::node::archive::make_vault(&vault)?,
+            destinations: dev_triggers::destinations(&args.trigger, None, false)?,
             program,
             latency: args.latency,
             credentials,
@@ -129,7 +133,7 @@ impl Supervisor {
     }
 
     /// The nodes of the shape, and those that have been started in addition, now or in an earlier run.
-    fn spots(&self) -> impl Iterator<Item = Spot> + '_ {
+    pub(super) fn spots(&self) -> impl Iterator<Item = Spot> + '_ {
         let started = self.shape.spares().filter(|spot| self.node_folder(spot.id).exists());
         self.shape.nodes().chain(started)
     }
@@ -170,6 +174,7 @@ impl Supervisor {
         config.restore_bytes_per_s_max = self.restore_bytes_per_s_max;
         config.split_bytes = self.split_bytes;
         config.vaults = [(PLAYGROUND_VAULT.to_owned(), self.vault.clone())].into();
+        config.destinations.clone_from(&self.destinations);
         config.tls = self.tls(&format!("node-{}", spot.id), Part::Node(spot.id))?;
         let file = folder.join("node.toml");
         replace_file(&file, config.to_toml().as_bytes())
@@ -358,6 +363,10 @@ impl Supervisor {
     /// The admin client of a node.
     pub(super) fn admin(&self, spot: &Spot, time: Duration) -> AdminClient {
         AdminClient::new(&self.url(local(spot.ports.admin)), None, time)
+    }
+
+    pub(super) fn destinations(&self) -> &Destinations {
+        &self.destinations
     }
 
     /// What is played with.
