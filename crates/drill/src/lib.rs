@@ -14,12 +14,14 @@
 //! Tested beside the code without a cluster, and by running the drills.
 
 pub mod bench;
+mod calibration;
 pub mod cli;
 pub mod cluster;
 mod faults;
 mod growth;
 pub mod measure;
 pub mod monitor;
+mod region_rebuild;
 #[cfg(test)]
 mod rehearsal;
 pub mod report;

@@ -18,7 +18,8 @@ use crate::cli::quick_build::print_quick_build_notice;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 
-use crate::cli::args::{Common, CompareArgs, LoadSettings, Output, Shell};
+use crate::calibration::{self, Calibration};
+use crate::cli::args::{Common, CompareArgs, LoadArgs, LoadSettings, Output, Shell};
 use crate::cli::command::{DrillArgs, DrillCommand};
 use crate::cli::progress::Progress;
 use crate::cluster::admin;
@@ -26,6 +27,7 @@ use crate::cluster::playground::Shape;
 use crate::faults::plan;
 use crate::growth;
 use crate::measure::rpo_rto::Past;
+use crate::region_rebuild;
 use crate::report::compare::Comparison;
 use crate::report::{Ending, Objectives, Report, TrialReport, history};
 use crate::restore;
@@ -74,6 +76,11 @@ pub async fn run(args: DrillArgs, shell: Shell) -> anyhow::Result<ExitCode> {
             let directory = args.report.clone();
             history::keep(&directory)?;
             return conclude(&vault_recovery::run(args, &shell).await?, &directory, &shell);
+        }
+        DrillCommand::RegionRebuild(args) => {
+            let directory = args.report.clone();
+            history::keep(&directory)?;
+            return conclude(&region_rebuild::run(args, &shell).await?, &directory, &shell);
         }
         DrillCommand::Growth(args) => {
             let directory = args.report.clone();
@@ -237,6 +244,7 @@ async fn trials(
     if let Some(limit) = consistency.limit() {
         rpo_limit::set(&stage.cluster()?, &stage.table, Some(limit)).await?;
     }
+    calibrate(stage, report).await?;
     let (workload, mut history) = (stage.scenario.workload, transactions::History::default());
     match workload {
         Workload::Writes => {}
@@ -276,6 +284,28 @@ async fn trials(
             last.findings.push(format!("{} writes gone after the last trial: {first}", lost.len()));
         }
     }
+    Ok(())
+}
+
+/// Lowers the load to what a playground sustains, unless the command line or a scenario file states a rate.
+async fn calibrate(stage: &mut Stage, report: &mut Report) -> anyhow::Result<()> {
+    // The rate of a chaos run is only a default.
+    let of_file = stage.scenario.load.rate.filter(|_| stage.scenario.chaos.is_none());
+    let cluster = stage.cluster()?;
+    if stage.common.load.rate.or(of_file).is_some() || !calibration::is_playground(&cluster) {
+        return Ok(());
+    }
+    let calibration = Calibration {
+        cluster: &cluster,
+        table: &stage.table,
+        writers: &stage.writers,
+        clients: stage.load.clients,
+        item_bytes: stage.load.item_bytes,
+        latency_limit: stage.latency_limit,
+    };
+    let rate = calibration.run(stage.load.rate, &stage.progress, report).await?;
+    stage.load = LoadArgs { rate: Some(rate), ..stage.common.load }.over(stage.scenario.load);
+    report.settings = settings(stage);
     Ok(())
 }
 

@@ -37,7 +37,7 @@ def test_a_small_table_grows(program, folder):
 
 @pytest.mark.soak(minutes=8)
 def test_a_table_grows_to_200_partitions_and_6_nodes(program, folder):
-    assert grow(program, folder, 200)["nodes_at_end"] == 6
+    assert grow(program, folder, 200, "--rate", 100)["nodes_at_end"] == 6
 
 
 @pytest.mark.soak(minutes=2)

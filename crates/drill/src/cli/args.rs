@@ -155,7 +155,7 @@ pub struct LoadArgs {
     /// Number of trials [default: 3; chaos: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub trials: Option<u32>,
-    /// Writes per second, and as many reads [default: 300; chaos: 100].
+    /// Writes per second, and as many reads [default: 300; chaos: 100; less if a playground does not sustain that].
     #[arg(long, value_parser = rate)]
     pub rate: Option<f64>,
     /// Clients that share the rate [default: 32].

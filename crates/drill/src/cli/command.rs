@@ -7,6 +7,7 @@ use crate::cli::args::{
     TransactionsArgs,
 };
 use crate::growth::GrowthArgs;
+use crate::region_rebuild::RegionRebuildArgs;
 use crate::restore::RestoreArgs;
 use crate::vault_recovery::VaultRecoveryArgs;
 
@@ -42,6 +43,8 @@ pub enum DrillCommand {
     Restore(RestoreArgs),
     /// Lose a whole playground with its archive, and recover a new one from its vault.
     VaultRecovery(VaultRecoveryArgs),
+    /// Lose a region of a playground with its data under load, and rebuild it with new nodes.
+    RegionRebuild(RegionRebuildArgs),
     /// Grow a table under load so that its partitions split, add nodes, then check its items, index, stream, replica
     /// and restore points.
     Growth(GrowthArgs),

@@ -1,13 +1,20 @@
 //! A drill's progress output on stderr: a bar on a terminal, and lines elsewhere.
+//!
+//! Without a terminal, each step prints one line, and the current status is printed at a fixed interval.
+//!
+//! Tested by `tests/operations/drills/test_calibration.py`.
 
 use std::io::Write as _;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle, WeakProgressBar};
 
 /// Begins the lines of `--verbose` that are events of the timeline.
 pub const EVENT_PREFIX: &str = "event: ";
 const TICK: Duration = Duration::from_millis(200);
+/// Time between two lines with the current status, without a terminal.
+const STATUS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Progress of a drill.
 #[derive(Clone)]
@@ -15,6 +22,8 @@ pub struct Progress {
     bar: ProgressBar,
     prefix: String,
     is_verbose: bool,
+    /// Starts the task that prints the status.
+    status_lines: Arc<Once>,
 }
 
 impl Progress {
@@ -26,7 +35,12 @@ impl Progress {
             bar.set_style(style.progress_chars("=> "));
         }
         bar.enable_steady_tick(TICK);
-        Progress { bar, prefix: String::new(), is_verbose: false }
+        Progress {
+            bar,
+            prefix: String::new(),
+            is_verbose: false,
+            status_lines: Arc::new(Once::new()),
+        }
     }
 
     /// Also prints each step and each event as a line.
@@ -52,6 +66,11 @@ impl Progress {
         self.status(what);
         if self.is_verbose {
             self.say(what);
+        } else if self.bar.is_hidden() {
+            print_status(&self.bar);
+            self.status_lines.call_once(|| {
+                tokio::spawn(repeat_status(self.bar.downgrade()));
+            });
         }
     }
 
@@ -99,5 +118,20 @@ impl Progress {
 
     pub fn end(&self) {
         self.bar.finish_and_clear();
+    }
+}
+
+fn print_status(bar: &ProgressBar) {
+    // A closed stderr must not keep a drill from undoing its changes.
+    let _ = writeln!(std::io::stderr(), "[{:>3} s] {}", bar.elapsed().as_secs(), bar.message());
+}
+
+async fn repeat_status(bar: WeakProgressBar) {
+    loop {
+        tokio::time::sleep(STATUS_INTERVAL).await;
+        let Some(bar) = bar.upgrade() else { return };
+        if !bar.is_finished() {
+            print_status(&bar);
+        }
     }
 }

@@ -27,9 +27,10 @@ pub struct GrowthArgs {
     /// Padding of each item, in bytes.
     #[arg(long, default_value_t = 1024, value_parser = value_parser!(u16).range(100..))]
     pub item_bytes: u16,
-    /// Writes per second, and as many strongly consistent reads.
-    #[arg(long, default_value = "100", value_parser = rate)]
-    pub rate: f64,
+    /// Writes per second, and as many strongly consistent reads [default: 100; less if a playground does not sustain
+    /// that].
+    #[arg(long, value_parser = rate)]
+    pub rate: Option<f64>,
     /// Clients that share the rate.
     #[arg(long, default_value_t = 32, value_parser = value_parser!(u16).range(1..=1000))]
     pub clients: u16,
@@ -59,4 +60,10 @@ pub struct GrowthArgs {
     /// Seed of the load; by default random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
+}
+
+impl GrowthArgs {
+    pub fn rate(&self) -> f64 {
+        self.rate.unwrap_or(100.0)
+    }
 }

@@ -121,7 +121,7 @@ struct Writer {
 impl Writer {
     async fn run(mut self, began: Nanos, phase: watch::Receiver<Phase>) -> History {
         let clients = f64::from(self.args.clients);
-        let period = clients / (2.0 * self.args.rate) * 1e9;
+        let period = clients / (2.0 * self.args.rate()) * 1e9;
         for call in 0u32.. {
             let due =
                 began + (period * (f64::from(call) + f64::from(self.number) / clients)) as Nanos;

@@ -25,6 +25,7 @@ use serde_json::json;
 
 pub use args::GrowthArgs;
 
+use crate::calibration;
 use crate::cli::args::Shell;
 use crate::cli::progress::Progress;
 use crate::cluster::admin::Admin;
@@ -84,7 +85,7 @@ impl Site<'_> {
 
     /// An upper bound on how fast the table grows.
     fn bytes_per_s(&self) -> f64 {
-        self.args.rate * f64::from(self.args.item_bytes)
+        self.args.rate() * f64::from(self.args.item_bytes)
     }
 }
 
@@ -110,7 +111,7 @@ pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
     let mut report = Report {
         scenario: "growth".to_owned(),
         seed: Some(seed),
-        rate: args.rate,
+        rate: args.rate(),
         objectives,
         ..Report::default()
     };
@@ -126,6 +127,13 @@ pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
                 &progress,
                 "the cluster has one region, so the table has no replica".to_owned(),
             );
+        }
+        let mut args = args.clone();
+        if args.rate.is_none() {
+            let (operator, table) = (&session.operator, &session.table);
+            let rate =
+                calibration::on_scratch_table(operator, table, args.rate(), &progress, report);
+            args.rate = Some(rate.await?);
         }
         let site = Site {
             args: &args,
@@ -325,7 +333,8 @@ fn settings(site: &Site<'_>) -> Vec<(String, String)> {
             "load",
             format!(
                 "{0} writes/s of {1} bytes of padding, and {0} reads/s",
-                args.rate, args.item_bytes
+                args.rate(),
+                args.item_bytes
             ),
         ),
         ("clients", format!("{}, with the retries of an SDK", args.clients)),

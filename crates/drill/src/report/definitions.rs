@@ -112,6 +112,15 @@ rto_ms: The longest time without a completed transaction while the node was away
 rpo_ms: 0 unless application tables had stranded writes: within a region, a missing acknowledged write counts as a violation.
 lost: Violations: a wrong total, no serial order, a missing acknowledged write, or an item that stays held. Must be 0.
 failed: Transactions that were cancelled or certainly had no effect.";
+const REGION_REBUILD: &str = "\
+T0: The kill of the region's nodes, whose data is then deleted.
+rpo_writes: Writes that the lost region had acknowledged and not yet replicated. They are gone with its disks.
+stranded: Always 0: nothing returns from the lost disks.
+lost: Other acknowledged writes that are missing or differ in the rebuilt region. Must be 0.
+rebuild_ms: From T0 until meridian admin region rebuild had ended, and the region had all its data. The new nodes start at once; providing machines would add to it.
+rebuild_command_ms: The duration of that command alone.
+return_ms: From T0 until the router sent clients to the rebuilt region.
+rebuilt_mb: Size of the items in the rebuilt region, in millions of bytes.";
 const VAULT_RECOVERY: &str = "\
 T0: The start of the new, empty playground. Noticing the loss and providing machines come before it.
 rto_ms: From T0 until the recovery has ended and every region has returned an item.
@@ -130,6 +139,7 @@ impl Report {
             Kind::Fault => "",
             Kind::Growth => GROWTH,
             Kind::Monitor => MONITOR,
+            Kind::RegionRebuild => REGION_REBUILD,
             Kind::Restore => RESTORE,
             Kind::Transactions => TRANSACTIONS,
             Kind::VaultRecovery => VAULT_RECOVERY,

@@ -73,7 +73,8 @@ impl Report {
 
     /// The time between two writes of the load, below which an RPO cannot be seen.
     pub(super) fn resolution_ms(&self) -> Option<f64> {
-        let applies = matches!(self.kind(), Kind::Fault | Kind::Monitor) && self.rate > 0.0;
+        let applies = matches!(self.kind(), Kind::Fault | Kind::Monitor | Kind::RegionRebuild)
+            && self.rate > 0.0;
         applies.then(|| 1000.0 / self.rate)
     }
 
@@ -134,6 +135,14 @@ impl Report {
                 FAILED,
                 ("split_pause_p99_ms", "Pause of writes at a split, p99, at most"),
                 ("bytes_deviation_percent", "Largest deviation of a node's bytes, in percent"),
+            ],
+            Kind::RegionRebuild => &[
+                RTO,
+                RPO,
+                ("rebuild_ms", "Time until the region was complete"),
+                ("rpo_writes", "Acknowledged writes that only the lost disks had"),
+                ("lost", "Other acknowledged writes lost"),
+                FAILED,
             ],
             Kind::Restore => &[RTO, RPO, ("lost", "Items that lack a write"), FAILED],
             Kind::VaultRecovery => &[

@@ -66,7 +66,7 @@ fn timelines(report: &Report) -> String {
     let Some((worst, shown)) = trials().max_by_key(|(_, one)| badness(one)) else {
         return String::new();
     };
-    let from_t0 = matches!(report.kind(), Kind::Fault | Kind::Monitor);
+    let from_t0 = matches!(report.kind(), Kind::Fault | Kind::Monitor | Kind::RegionRebuild);
     let draw = |one: &TrialReport| timeline(one, from_t0 && !one.has_many_faults());
     let t0 = match report.kind() {
         Kind::Monitor => "the last response before the outage",

@@ -169,6 +169,7 @@ impl Report {
     fn kind(&self) -> Kind {
         match self.scenario.as_str() {
             "growth" => Kind::Growth,
+            "region-rebuild" => Kind::RegionRebuild,
             "restore" => Kind::Restore,
             "transactions" => Kind::Transactions,
             "vault-recovery" => Kind::VaultRecovery,
@@ -184,6 +185,7 @@ enum Kind {
     Fault,
     Growth,
     Monitor,
+    RegionRebuild,
     Restore,
     Transactions,
     VaultRecovery,

@@ -155,6 +155,12 @@ impl Report {
         match (self.kind(), clean) {
             (Kind::Growth, true) => "Nothing was lost, duplicated or reordered.".into(),
             (Kind::Growth, false) => "The checks against the clients' history failed.".into(),
+            (Kind::RegionRebuild, true) => format!(
+                "The rebuilt region was complete after at most {}. Its lost disks took {} with them.",
+                seconds(percentile(&self.values("rebuild_ms"), 100.0).unwrap_or(0.0)),
+                count_of(self.sum(|one| one.rpo_writes), "acknowledged write")
+            ),
+            (Kind::RegionRebuild, false) => "The checks of the rebuilt region failed.".into(),
             (Kind::Restore, true) => "Every item was as it had been at the chosen second.".into(),
             (Kind::Restore, false) => "It did not match the clients' history.".into(),
             (Kind::VaultRecovery, true) => {

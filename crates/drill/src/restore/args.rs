@@ -20,9 +20,10 @@ pub struct RestoreArgs {
     /// Padding of each item, in bytes.
     #[arg(long, default_value_t = 1024)]
     pub item_bytes: usize,
-    /// Writes per second, one in ten of them a delete, and as many reads.
-    #[arg(long, default_value = "500", value_parser = rate)]
-    pub rate: f64,
+    /// Writes per second, one in ten of them a delete, and as many reads [default: 500; less if a playground does
+    /// not sustain that].
+    #[arg(long, value_parser = rate)]
+    pub rate: Option<f64>,
     /// Clients that share the rate.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub clients: u16,
@@ -61,4 +62,10 @@ pub struct RestoreArgs {
     /// Seed of the keys and of the damage; by default random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
+}
+
+impl RestoreArgs {
+    pub fn rate(&self) -> f64 {
+        self.rate.unwrap_or(500.0)
+    }
 }

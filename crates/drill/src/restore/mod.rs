@@ -30,6 +30,7 @@ use anyhow::Context as _;
 
 pub use args::RestoreArgs;
 
+use crate::calibration;
 use crate::cli::args::Shell;
 use crate::cli::progress::Progress;
 use crate::cluster::playground::Shape;
@@ -77,13 +78,19 @@ pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
         scenario: "restore".to_owned(),
         fault: "bad-program".to_owned(),
         seed: Some(seed),
-        rate: args.rate,
+        rate: args.rate(),
         objectives: args.limits.over(Default::default()),
         ..Report::default()
     };
     let mut found = Found::default();
     let drill = async |session: &Session, report: &mut Report| {
         let mut site = Site::new(&args, session, seed, progress.clone());
+        if args.rate.is_none() {
+            let (operator, table) = (&session.operator, &session.table);
+            let rate =
+                calibration::on_scratch_table(operator, table, args.rate(), &progress, report);
+            site.args.rate = Some(rate.await?);
+        }
         report.settings = settings(&site, shell);
         perform(&mut site, &mut found).await
     };
@@ -138,7 +145,7 @@ fn settings(site: &Site, shell: &Shell) -> Vec<(String, String)> {
     let mut settings = vec![
         ("trials", args.trials.to_string()),
         ("items", format!("{}, {} bytes of padding each", args.items, args.item_bytes)),
-        ("load", format!("{0} writes/s, a tenth deletes, and {0} reads/s, open loop", args.rate)),
+        ("load", format!("{0} writes/s, a tenth deletes, and {0} reads/s, open loop", args.rate())),
         ("clients", format!("{}, 1 s timeout, no retries", args.clients)),
         ("table", site.table.clone()),
     ];

@@ -123,7 +123,7 @@ impl Site {
     pub fn load(&self, number: u32) -> anyhow::Result<Load> {
         let profile = Profile {
             table: self.table.clone(),
-            rate: self.args.rate,
+            rate: self.args.rate(),
             clients: self.args.clients,
             item_bytes: self.args.item_bytes,
             mix: Mix::Items { keys: self.args.items, delete_percent: DELETE_PERCENT },

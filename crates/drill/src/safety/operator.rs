@@ -228,7 +228,7 @@ impl Operator {
         self.journal.record(|changes| changes.tables.push(name.to_owned()))
     }
 
-    async fn delete_table(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn delete_table(&self, name: &str) -> anyhow::Result<()> {
         // The deletion reports the error if a remaining route prevents it.
         if let Err(error) = self.clear_route(name).await {
             tracing::debug!(table = name, %error, "cannot remove the table's route");

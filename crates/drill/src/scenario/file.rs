@@ -25,7 +25,8 @@ const DURATION_MAX: Duration = Duration::from_millis(DURATION_MS_MAX);
 /// The value of `zone` and `node` that lets each trial choose another one.
 const ANY: &str = "any";
 /// Reports with these names define their figures differently.
-const RESERVED_NAMES: [&str; 4] = ["monitor", "restore", "transactions", "vault-recovery"];
+const RESERVED_NAMES: [&str; 5] =
+    ["monitor", "region-rebuild", "restore", "transactions", "vault-recovery"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

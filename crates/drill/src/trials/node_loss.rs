@@ -59,11 +59,14 @@ pub async fn seed_pool(stage: &mut Stage) -> anyhow::Result<()> {
 pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> {
     let home = &stage.home.clone();
     let target = target(stage, home, number).await?;
-    let of_key = partitions_of(stage, home).await?;
+    let mut of_key = partitions_of(stage, home).await?;
+    // The keys of a calibration get no load, and must not count towards a partition's share.
+    of_key.retain(|key, _| matches!(key, Key::Pool(_)));
     let mix = Mix::Pool { keys: POOL_KEYS, conditional_percent: CONDITIONAL_PERCENT };
     let load = stage.start_load(mix, number).await?;
     let contenders = Contenders::start(stage, number).await?;
     stage.warm_up(number).await;
+    stage.ensure_carried(&load).await?;
     // The leader may have changed while the load warmed up.
     let leader = leader_now(stage, home, &target).await.or(target.leader);
     let mut nodes = stage.survey.nodes.iter().filter(|at| at.region == *home);

@@ -55,6 +55,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let timeline = Timeline::new(stage);
     let counters = updates::start(stage, &timeline)?;
     stage.warm_up(number).await;
+    stage.ensure_carried(&load).await?;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
         timeline.await_recovery(|| load.records(), &stage.rule(1.0)).await;

@@ -24,12 +24,16 @@ use crate::safety::operator::Operator;
 use crate::safety::preflight::Survey;
 use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step};
 use crate::workload::load::{Load, Mix, Profile, Writers, eventually, retry};
-use crate::workload::record::{Clock, Key, Record, nanos};
+use crate::workload::record::{Clock, Key, Nanos, Record, nanos};
 
 /// Keys that all clients share, where they do.
 pub const POOL_KEYS: u32 = 128;
 /// Longest wait for the router to serve, or to return to the region that it used before the drill.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A cluster that has served no request in time for this long before a fault does not carry the load.
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How recently it must have served one.
+const SERVED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Where a drill takes place.
 pub struct Stage {
@@ -108,16 +112,37 @@ impl Stage {
             &self.writers,
             self.trial_seed(trial),
         )?;
+        self.await_served(&load, 0, ROUTER_TIMEOUT).await?;
+        Ok(load)
+    }
+
+    /// Fails if the cluster has collapsed under the load during the warm-up.
+    pub async fn ensure_carried(&self, load: &Load) -> anyhow::Result<()> {
+        // A very light load has long gaps between its requests.
+        let gap = Duration::try_from_secs_f64(1.0 / self.load.rate).unwrap_or(Duration::MAX);
+        let since = self.clock.now().saturating_sub(nanos(SERVED_AGE_MAX.max(gap)));
+        self.await_served(load, since, STARVATION_TIMEOUT).await
+    }
+
+    async fn await_served(
+        &self,
+        load: &Load,
+        since: Nanos,
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
         let limit = self.latency_limit;
         let is_served = async || {
-            load.records().iter().any(|call| call.served() && call.latency() <= nanos(limit))
+            let calls = load.ended_since(since);
+            calls.iter().any(|call| call.served() && call.latency() <= nanos(limit))
         };
         anyhow::ensure!(
-            eventually(ROUTER_TIMEOUT, is_served).await,
-            "the router at {} served no request within --p99-limit ({limit:?}), so no fault was injected",
-            cluster.router
+            eventually(timeout, is_served).await,
+            "the router at {} served no request within --p99-limit ({limit:?}), so no fault was injected. The \
+             cluster does not carry {} writes a second: lower --rate, or check `meridian admin status`",
+            self.cluster()?.router,
+            self.load.rate
         );
-        Ok(load)
+        Ok(())
     }
 
     /// What counts as recovered, for a share of the load.
