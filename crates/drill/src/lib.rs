@@ -14,6 +14,7 @@
 //! Tested beside the code without a cluster, and by running the drills.
 
 pub mod bench;
+mod calibration;
 pub mod cli;
 pub mod cluster;
 mod faults;
@@ -21,6 +22,7 @@ mod growth;
 pub mod measure;
 pub mod monitor;
 pub mod period_report;
+mod region_rebuild;
 #[cfg(test)]
 mod rehearsal;
 pub mod report;

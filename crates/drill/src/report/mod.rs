@@ -177,6 +177,7 @@ impl Report {
     fn kind(&self) -> Kind {
         match self.scenario.as_str() {
             "growth" => Kind::Growth,
+            "region-rebuild" => Kind::RegionRebuild,
             "restore" => Kind::Restore,
             "transactions" => Kind::Transactions,
             "vault-recovery" => Kind::VaultRecovery,
@@ -192,6 +193,7 @@ enum Kind {
     Fault,
     Growth,
     Monitor,
+    RegionRebuild,
     Restore,
     Transactions,
     VaultRecovery,
