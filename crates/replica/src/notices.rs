@@ -124,6 +124,11 @@ impl NoticeStore {
         waited >= NEGLIGIBLE_WAIT && self.may_have_stranded(&self.own_region, waited)
     }
 
+    /// Whether a write of this age precedes a notice about its region, and is too old to have replicated promptly.
+    pub fn was_left_behind(&self, region: &str, age: Duration) -> bool {
+        age > WRITE_AGE_MAX && self.any_in_force(region, |received| received.elapsed() < age)
+    }
+
     /// Whether a write of this age may have reached the region through a router that has left it since.
     pub fn may_have_stranded(&self, region: &str, age: Duration) -> bool {
         self.any_in_force(region, |received| received.elapsed() < age.saturating_add(DEPARTURE))
@@ -243,6 +248,17 @@ mod tests {
         assert_eq!((overdue(old), overdue(staying)), ((true, true), (false, false)));
         let stranded = [old, staying].map(|sent| store.may_have_stranded("b", sent.elapsed()));
         assert_eq!(stranded, [true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_delayed_write_from_before_a_notice_was_left_behind() {
+        let (_state, store) = cluster();
+        let left_behind = |ms| store.was_left_behind("b", Duration::from_millis(ms));
+        assert!(!left_behind(600));
+        store.add(vec![notice(&store, "b", "a")]).unwrap();
+        assert_eq!([100, 600].map(left_behind), [false, true]);
+        rt::sleep(Duration::from_secs(5)).await;
+        assert_eq!([4_000, 6_000].map(left_behind), [false, true]);
     }
 
     #[test]

@@ -117,7 +117,8 @@ fn better(node: &Replication, batch: &ReplicationBatch) -> Option<NodeId> {
 }
 
 /// Whether clients may have left the origin before these changes arrived. Routers leave a degraded region although
-/// it is neither silent nor Lost, but they keep sending it the tables of which it is the write region.
+/// it is neither silent nor Lost, but they keep sending it the tables of which it is the write region. Of those, only
+/// the backlog from before the notice counts.
 fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
     let global = node.control.global_state();
     let region = global.region_numbered(batch.region.number);
@@ -125,8 +126,12 @@ fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
         || region.is_some_and(|(name, record)| match record.status {
             RegionStatus::Lost | RegionStatus::Recovering => true,
             RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => {
-                oldest_age(node, batch).is_some_and(|age| node.notices.may_have_stranded(name, age))
-                    && !global.table_by_id(batch.table).is_some_and(|it| it.write_region.is(name))
+                let stays =
+                    || global.table_by_id(batch.table).is_some_and(|it| it.write_region.is(name));
+                oldest_age(node, batch).is_some_and(|age| {
+                    node.notices.may_have_stranded(name, age)
+                        && (!stays() || node.notices.was_left_behind(name, age))
+                })
             }
         })
 }
