@@ -102,6 +102,9 @@ class Cluster:
         self.start_nodes(node_settings or {})
         with concurrent.futures.ThreadPoolExecutor(len(shape.tables)) as pool:
             list(pool.map(self.create, shape.tables))
+        for table in shape.tables:
+            if table.incomplete:
+                self.add_incomplete_replica(table)
         self.evacuated = None
         if shape.evacuation:
             region, target = shape.evacuation
@@ -187,13 +190,17 @@ class Cluster:
             self.admin("table", "move", name, "--to", table.write_region)
         if table.has_rpo_limit:
             self.admin("table", "set-rpo", name, f"{RPO_LIMIT_S}s")
-        if region := table.incomplete:
-            self.admin(
-                "fault", "start", "pause-replication", "--region", region, "--table", name, "--for", "1h"
-            )
-            update = {"TableName": name, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
-            until(f"{region} gets a replica of {name}", lambda: call(endpoint, "UpdateTable", update))
-            until(f"{region} forwards the reads of {name}", lambda: marker(self.endpoint(region), name))
+
+    def add_incomplete_replica(self, table):
+        """Only a global table can be paused by name, so all tables are paused until this one is global."""
+        name, region, endpoint = table.name, table.incomplete, self.endpoint(table.regions[0])
+        pause = ["fault", "start", "pause-replication", "--region", region, "--for", "1h"]
+        of_all_tables = self.admin(*pause)
+        update = {"TableName": name, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
+        until(f"{region} gets a replica of {name}", lambda: call(endpoint, "UpdateTable", update))
+        self.admin(*pause, "--table", name)
+        self.admin("fault", "stop", of_all_tables["id"])
+        until(f"{region} forwards the reads of {name}", lambda: marker(self.endpoint(region), name))
 
     def make_strong(self, table):
         creations = lambda regions: [{"Create": {"RegionName": region}} for region in regions]
