@@ -199,6 +199,8 @@ impl Summary {
         {
             fields.remove(name);
         }
+        // The concerns summarize these. One cell could name thousands of tables.
+        fields.remove("stopped_plans");
         let mut output = Value::Object(fields);
         for (name, column) in
             [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
