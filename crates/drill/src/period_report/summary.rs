@@ -390,6 +390,11 @@ fn meets(result: &TableResult, limits: TableObjective) -> Option<bool> {
     if !is_measured(result) {
         return None;
     }
+    // The run knew the resolution of its probes, which can leave a limit undecided.
+    let is_undecided = has_limits(&result.objective) && result.is_met.is_none();
+    if is_undecided && result.objective == limits {
+        return None;
+    }
     let was_as_strict = result.objective.strictest(limits) == result.objective;
     if was_as_strict && result.is_met == Some(true) {
         return Some(true);
@@ -402,13 +407,13 @@ fn meets(result: &TableResult, limits: TableObjective) -> Option<bool> {
     // One missing write spans no time, but it is more than an RPO of zero permits.
     let rpo = limits.rpo_ms_max.map(|limit| match limit == 0 && result.stranded > Some(0) {
         true => Some(false),
-        false => result.rpo_ms.or(zero).map(|ms| ms <= limit),
+        false => result.rpo_ms.map(|ms| ms <= limit),
     });
     let checks: Vec<Option<bool>> = rto.into_iter().chain(rpo).collect();
     if checks.contains(&Some(false)) {
         Some(false)
     } else {
-        (!checks.contains(&None)).then_some(true)
+        (!is_undecided && !checks.contains(&None)).then_some(true)
     }
 }
 

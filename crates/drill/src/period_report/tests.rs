@@ -88,6 +88,8 @@ fn a_table_meets_only_what_was_measured() {
     let stranded =
         |count: u64| TableResult { rpo_ms: Some(0), stranded: Some(count), ..recovered("t", 1) };
     let down = || result("t", TableOutcome::Unavailable, Some(100));
+    let undecided = |rto_ms: u64| TableResult { objective: RTO_5S, ..recovered("t", rto_ms) };
+    let rto_9s = TableObjective { rto_ms_max: Some(9000), rpo_ms_max: None };
     for (stored, measured, expected) in [
         (Some(RTO_5S), recovered("other", 1), NotMeasured),
         (Some(RTO_5S), result("t", TableOutcome::NotMeasured, None), NotMeasured),
@@ -98,6 +100,10 @@ fn a_table_meets_only_what_was_measured() {
         (Some(RTO_5S), judged(true, 9000), Missed),
         (Some(RTO_5S), judged(false, 1000), Missed),
         (Some(no_loss), recovered("t", 1), NotMeasured),
+        (Some(RTO_5S), undecided(0), NotMeasured),
+        (Some(RTO_5S), undecided(5200), NotMeasured),
+        (Some(rto_9s), undecided(0), NotMeasured),
+        (Some(no_loss), result("t", TableOutcome::Unaffected, Some(0)), NotMeasured),
         (Some(no_loss), stranded(0), Met),
         (Some(no_loss), stranded(1), Missed),
         (None, judged(true, 9000), Met),
