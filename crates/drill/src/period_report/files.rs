@@ -120,9 +120,8 @@ fn read(file: &Path, seen: &mut BTreeSet<u64>) -> anyhow::Result<Option<Run>> {
         verdict: verdict(&report, trials),
         reason: (!reasons.is_empty()).then(|| reasons.join(" ")),
         version: nodes.iter().find_map(|node| node["version"].as_str()).map(str::to_owned),
-        // The growth drill injects no fault.
-        rto_ms: worst("rto_ms").filter(|_| scenario != "growth"),
-        rpo_ms: worst("rpo_ms").filter(|_| scenario != "growth"),
+        rto_ms: worst("rto_ms"),
+        rpo_ms: worst("rpo_ms"),
         tables: tables.unwrap_or_default(),
         ..Run::default()
     }))

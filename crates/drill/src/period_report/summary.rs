@@ -190,6 +190,10 @@ impl Summary {
     pub fn new(mut evidence: Evidence, period: Period, now_ms: u64) -> Summary {
         evidence.runs.retain(|run| period.overlaps(run.began_ms, run.ended_ms));
         evidence.runs.sort_by_key(|run| (run.began_ms, run.ended_ms));
+        // The growth drill injects no fault.
+        for run in evidence.runs.iter_mut().filter(|run| run.scenario == "growth") {
+            (run.rto_ms, run.rpo_ms) = (None, None);
+        }
         evidence.restore_tests.retain(|test| period.overlaps(test.ended_ms, test.ended_ms));
         evidence.restore_tests.sort_by_key(|test| test.ended_ms);
         note_limits(&mut evidence, period);

@@ -127,6 +127,12 @@ fn an_evacuation_can_miss_an_objective_but_not_meet_it() {
 }
 
 #[test]
+fn a_growth_drill_has_no_rto() {
+    let run = Run { scenario: "growth".to_owned(), rto_ms: Some(0), ..passed(1, Vec::new()) };
+    assert_eq!(summary(evidence(&[], vec![run])).runs[0].rto_ms, None);
+}
+
+#[test]
 fn every_run_is_shown_and_the_worst_decides_the_exit_status() {
     use RunVerdict::{Failed, Interrupted, ObjectiveMissed, Passed, Skipped, Undone};
     for (verdicts, status) in [
