@@ -168,8 +168,12 @@ fn drill_words(visit: &Visit, scenario: usize, region: &str, directory: &Path) -
         (scenario_file(directory, &scenario.name), directory.display().to_string());
     let mut words = match scenario.file {
         Some(_) => vec!["drill", "run", &file, "--region", region, "--yes"],
-        None => vec!["drill", &scenario.name, "--lose", region, "--rate", "100", "--warmup", "2s"],
+        None => vec!["drill", &scenario.name, "--lose", region, "--warmup", "2s"],
     };
+    // On a playground, the drill measures which load the machine sustains.
+    if scenario.file.is_none() && visit.snapshot.cluster.control.is_none() {
+        words.extend(["--rate", "100"]);
+    }
     words.extend(["--trials", "1", "--verbose", "--report", &report]);
     // The journal of a playground's drill is deleted with the playground's data.
     let journals = visit.app.options.reports.join("journals").display().to_string();
