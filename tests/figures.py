@@ -109,7 +109,8 @@ def latency(run: Run) -> str:
     rounds, duration, keys = (1, "1s", 100) if run.is_quick else (5, "3s", 10_000)
     requests = {"put": "PutItem", "get": "GetItem, strongly consistent"}
     samples: dict[str, list[float]] = {name: [] for name in requests.values()}
-    with playground(run.program, run.folder, "--regions", "a", "--nodes-per-region", 3) as running:
+    shape = ["--regions", "a", "--nodes-per-region", 3, "--no-console"]
+    with playground(run.program, run.folder, *shape) as running:
         url = json.loads(running.line)["regions"][0]["nodes"][0]["endpoint"]
         for operation, name in [*requests.items()] * rounds:
             options = {"op": operation, "closed": True, "clients": 1, "duration": duration, "keys": keys}

@@ -124,7 +124,7 @@ def measure(figures, program, folder, nodes, tables, followed, idle_seconds):
 
 
 def run(program, folder, tables, followed, idle_seconds):
-    shape = ["--regions", "a,b" if followed else "a", "--nodes-per-region", 3]
+    shape = ["--regions", "a,b" if followed else "a", "--nodes-per-region", 3, "--no-console"]
     with Figures() as figures, playground(program, folder, *shape) as running:
         nodes = [node for region in json.loads(running.line)["regions"] for node in region["nodes"]]
         measure(figures, program, folder, nodes, tables, followed, idle_seconds)
