@@ -113,7 +113,7 @@ fn read(file: &Path, seen: &mut BTreeSet<u64>) -> anyhow::Result<Option<Run>> {
         id: format!("{ID_PREFIX}{}", file.display()),
         kind: if scenario == "monitor" { RunKind::Outage } else { RunKind::Drill },
         scenario: scenario.to_owned(),
-        is_planned: scenario == "evacuate",
+        is_planned: matches!(scenario, "evacuate" | "evacuation"),
         region: regions.first().filter(|_| regions.len() == 1).map(|it| (*it).to_owned()),
         began_ms,
         ended_ms: began_ms,

@@ -302,6 +302,15 @@ fn report_files_of_any_release_count_once() {
 }
 
 #[test]
+fn the_file_of_a_shipped_evacuation_is_a_planned_move() {
+    let folder = tempfile::tempdir().unwrap();
+    Report { scenario: "evacuation".to_owned(), ..Report::default() }.write(folder.path()).unwrap();
+    let mut found = Evidence::default();
+    files::include(&[folder.path().to_owned()], Period::default(), &mut found).unwrap();
+    assert!(found.runs[0].is_planned);
+}
+
+#[test]
 fn only_a_report_of_this_command_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     check_directory(folder.path()).unwrap();
