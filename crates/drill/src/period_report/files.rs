@@ -113,16 +113,15 @@ fn read(file: &Path, seen: &mut BTreeSet<u64>) -> anyhow::Result<Option<Run>> {
         id: format!("{ID_PREFIX}{}", file.display()),
         kind: if scenario == "monitor" { RunKind::Outage } else { RunKind::Drill },
         scenario: scenario.to_owned(),
-        is_planned: scenario == "evacuate",
+        is_planned: matches!(scenario, "evacuate" | "evacuation"),
         region: regions.first().filter(|_| regions.len() == 1).map(|it| (*it).to_owned()),
         began_ms,
         ended_ms: began_ms,
         verdict: verdict(&report, trials),
         reason: (!reasons.is_empty()).then(|| reasons.join(" ")),
         version: nodes.iter().find_map(|node| node["version"].as_str()).map(str::to_owned),
-        // The growth drill injects no fault.
-        rto_ms: worst("rto_ms").filter(|_| scenario != "growth"),
-        rpo_ms: worst("rpo_ms").filter(|_| scenario != "growth"),
+        rto_ms: worst("rto_ms"),
+        rpo_ms: worst("rpo_ms"),
         tables: tables.unwrap_or_default(),
         ..Run::default()
     }))

@@ -88,6 +88,8 @@ fn a_table_meets_only_what_was_measured() {
     let stranded =
         |count: u64| TableResult { rpo_ms: Some(0), stranded: Some(count), ..recovered("t", 1) };
     let down = || result("t", TableOutcome::Unavailable, Some(100));
+    let undecided = |rto_ms: u64| TableResult { objective: RTO_5S, ..recovered("t", rto_ms) };
+    let rto_9s = TableObjective { rto_ms_max: Some(9000), rpo_ms_max: None };
     for (stored, measured, expected) in [
         (Some(RTO_5S), recovered("other", 1), NotMeasured),
         (Some(RTO_5S), result("t", TableOutcome::NotMeasured, None), NotMeasured),
@@ -98,6 +100,10 @@ fn a_table_meets_only_what_was_measured() {
         (Some(RTO_5S), judged(true, 9000), Missed),
         (Some(RTO_5S), judged(false, 1000), Missed),
         (Some(no_loss), recovered("t", 1), NotMeasured),
+        (Some(RTO_5S), undecided(0), NotMeasured),
+        (Some(RTO_5S), undecided(5200), NotMeasured),
+        (Some(rto_9s), undecided(0), NotMeasured),
+        (Some(no_loss), result("t", TableOutcome::Unaffected, Some(0)), NotMeasured),
         (Some(no_loss), stranded(0), Met),
         (Some(no_loss), stranded(1), Missed),
         (None, judged(true, 9000), Met),
@@ -118,6 +124,12 @@ fn an_evacuation_can_miss_an_objective_but_not_meet_it() {
         let run = Run { is_planned: true, ..passed(1, vec![recovered("t", rto_ms)]) };
         assert_eq!(summary(evidence(&[("t", RTO_5S)], vec![run])).tables[0].verdict, expected);
     }
+}
+
+#[test]
+fn a_growth_drill_has_no_rto() {
+    let run = Run { scenario: "growth".to_owned(), rto_ms: Some(0), ..passed(1, Vec::new()) };
+    assert_eq!(summary(evidence(&[], vec![run])).runs[0].rto_ms, None);
 }
 
 #[test]
@@ -287,6 +299,15 @@ fn report_files_of_any_release_count_once() {
     assert!(matches!(&summary.gaps[..], [gap] if gap.contains("monitor")), "{:?}", summary.gaps);
     let missing = [folder.path().join("missing")];
     assert!(files::include(&missing, Period::default(), &mut Evidence::default()).is_err());
+}
+
+#[test]
+fn the_file_of_a_shipped_evacuation_is_a_planned_move() {
+    let folder = tempfile::tempdir().unwrap();
+    Report { scenario: "evacuation".to_owned(), ..Report::default() }.write(folder.path()).unwrap();
+    let mut found = Evidence::default();
+    files::include(&[folder.path().to_owned()], Period::default(), &mut found).unwrap();
+    assert!(found.runs[0].is_planned);
 }
 
 #[test]
