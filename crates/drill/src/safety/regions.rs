@@ -72,7 +72,8 @@ impl Operator {
         let change = match operation {
             Operation::Evacuate => RegionChange::Evacuate,
             Operation::Fail => RegionChange::Fail,
-            Operation::Failback => RegionChange::Failback,
+            Operation::Failback if self.lease().is_some() => RegionChange::Failback,
+            Operation::Failback => RegionChange::UnfencedFailback,
         };
         self.edit_claim(name, |claim| {
             claim.expected = outcomes(&region, change);
