@@ -139,8 +139,9 @@ async fn step(node: &Node, lease: &Lease) -> Result<(), AdminError> {
         }
         return result;
     }
+    // Repeated in every step, because a route that remains after a failed attempt prevents the deletion.
+    clear_routes(node, &global, id).await;
     let Some(undo) = lease.undo.as_ref().filter(|undo| undo.is_deleting) else {
-        clear_routes(node, &global, id).await;
         return amend(node, lease, Claims::default(), Vec::new(), true).await;
     };
     let is_done = global.regions().iter().all(|(name, region)| {
