@@ -133,10 +133,14 @@ impl Lease {
         if self.is_fresh() {
             return Ok(());
         }
-        let renewed = self.renew().await;
         // The journal already has the fault that is about to start.
         let has_faults = self.keeper.changes.borrow().faults.len() > 1;
-        if has_faults && !self.is_revoked() { Ok(()) } else { renewed }
+        if has_faults {
+            let renewed = self.renew().await;
+            return if self.is_revoked() { renewed } else { Ok(()) };
+        }
+        // The global group may still be electing a leader after a fault that has just ended.
+        retry(RETRY_TIMEOUT, async || self.renew().await).await
     }
 
     /// Ends the lease. If the undo is incomplete, the cluster continues it.
