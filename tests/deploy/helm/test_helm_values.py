@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.requires("helm")]
 
 EU = {"name": "eu", "service": "meridian.eu.svc.cluster.local", "firstId": 1001, "count": 3}
 MONITORING = {"monitoring.serviceMonitor": True, "monitoring.alerts": True, "monitoring.dashboard": True}
-DRILL = {"drill.enabled": True, "drill.keySecretName": "drill-key"}
+DRILL = {"drill.enabled": True, "drill.keySecretName": "drill-key", "otherRegions": [EU]}
 REFUSED = [
     ({"region": ""}, "set the value `region`"),
     ({"region": "us east"}, "region"),
@@ -31,6 +31,7 @@ REFUSED = [
     ({"drill.schedule": "weekly"}, "schedule"),
     ({"drill.enabled": True}, "set drill.keySecretName"),
     (DRILL | {"router.count": 0}, "a drill needs a router"),
+    (DRILL | {"otherRegions": []}, "with one region, set drill.scenario"),
     ({"router.settings.tls.mode": "off"}, "router.settings.tls cannot be set"),
 ]
 

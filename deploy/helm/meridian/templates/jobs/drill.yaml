@@ -11,6 +11,9 @@ An upgrade with --reuse-values from a release before 0.5.0 has no value `drill`.
 {{- if not .Values.router.count }}
   {{- fail "a drill needs a router; enable it in a release whose router.count is at least 1" }}
 {{- end }}
+{{- if not (or $drill.scenario .Values.otherRegions) }}
+  {{- fail "the default drill evacuates this region, so it needs otherRegions; with one region, set drill.scenario" }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
