@@ -77,16 +77,13 @@ impl<'a> Injection<'a> {
         let Action::Fault { disruption, scope, duration } = &step.action else {
             bail!("the step is not a fault")
         };
-        let (mut region, mut disruption) = (stage.region_of(step)?, disruption.clone());
-        if let Disruption::Admin(
-            FaultKind::Cut { peer_region } | FaultKind::Bandwidth { peer_region, .. },
-        ) = &mut disruption
+        let ((region, peer), mut disruption) = (link::regions_of(stage, step)?, disruption.clone());
+        if let Some(peer) = peer
+            && let Disruption::Admin(
+                FaultKind::Cut { peer_region } | FaultKind::Bandwidth { peer_region, .. },
+            ) = &mut disruption
         {
-            let cluster = stage.cluster()?;
-            let regions: Vec<&str> = cluster.regions.iter().map(|one| one.name.as_str()).collect();
-            let routed = stage.survey.routed.as_deref();
-            (region, *peer_region) =
-                link::ends((region.as_str(), peer_region.as_str()), &regions, routed)?;
+            *peer_region = peer;
         }
         let disruption = &disruption;
         let targets = scope.targets(&region, &stage.survey.nodes, turn)?;

@@ -2,11 +2,23 @@
 
 use anyhow::{Context as _, ensure};
 
-use crate::scenario::OTHER_REGION;
+use crate::scenario::{Action, OTHER_REGION, Step};
+use crate::trials::stage::Stage;
+
+/// The region that a step targets, and the peer region if the step is the fault of a link.
+pub fn regions_of(stage: &Stage, step: &Step) -> anyhow::Result<(String, Option<String>)> {
+    let region = stage.region_of(step)?;
+    let Action::Fault { disruption, .. } = &step.action else { return Ok((region, None)) };
+    let Some(peer) = disruption.peer_region() else { return Ok((region, None)) };
+    let cluster = stage.cluster()?;
+    let regions: Vec<&str> = cluster.regions.iter().map(|one| one.name.as_str()).collect();
+    let (target, peer) = ends((region.as_str(), peer), &regions, stage.survey.routed.as_deref())?;
+    Ok((target, Some(peer)))
+}
 
 /// The target and the peer region of a step in `region`. If the router uses one of them, that is the target, because
 /// the RPO is measured on the writes of a fault's target.
-pub(super) fn ends(
+fn ends(
     (region, peer): (&str, &str),
     regions: &[&str],
     routed: Option<&str>,

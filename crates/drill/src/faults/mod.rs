@@ -1,7 +1,7 @@
 //! Fault injection: planning a scenario, running its steps, and injecting each fault.
 
 pub(crate) mod inject;
-mod link;
+pub(crate) mod link;
 pub(crate) mod netns;
 pub(crate) mod plan;
 pub(crate) mod timeline;

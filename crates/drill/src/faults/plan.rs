@@ -13,6 +13,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::cluster::admin;
 use crate::faults::inject::Injection;
+use crate::faults::link;
 use crate::scenario::{Action, Operation, Step, Workload};
 use crate::trials::stage::Stage;
 
@@ -32,7 +33,7 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
     let cluster = stage.cluster()?;
     let (mut plan, mut unavailable) = (Plan::default(), BTreeSet::new());
     for step in stage.scenario.steps() {
-        let region = stage.region_of(step)?;
+        let (region, _) = link::regions_of(stage, step)?;
         let what = match &step.action {
             Action::Operate(operation) => {
                 ensure!(
@@ -81,11 +82,10 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
     }
     plan.warnings.extend(write_region_warnings(stage, &unavailable).await?);
     let hits = |region: &String| {
-        stage.scenario.steps().any(|step| {
-            // The fault of a link can hit the region as the step's peer region.
-            stage.region_of(step).is_ok_and(|hit| hit == *region)
-                || Injection::plan(stage, step, 0).is_ok_and(|it| it.region == *region)
-        })
+        stage
+            .scenario
+            .steps()
+            .any(|step| link::regions_of(stage, step).is_ok_and(|(hit, _)| hit == *region))
     };
     // A table step reaches the clients in any region.
     if let Some(routed) = stage.survey.routed.as_ref().filter(|routed| !hits(routed))

@@ -8,7 +8,7 @@
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/drills`.
 
 use std::cell::{Ref, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::admin::{self, StrandedWrite};
 use crate::faults::inject::Injection;
+use crate::faults::link;
 use crate::measure::rpo_rto::{MS, Rule, SECOND, first_disturbance, worst_recovery};
 use crate::scenario::{Action, Operation, Routing, Step};
 use crate::trials::stage::Stage;
@@ -177,8 +178,12 @@ impl<'a> Timeline<'a> {
         let variants = &self.stage.scenario.variants;
         let steps = &variants[usize::try_from(trial)? % variants.len()];
         let faults = steps.iter().filter(|step| matches!(step.action, Action::Fault { .. }));
-        let planned = faults.map(|step| self.stage.region_of(step));
-        self.stage.operator.begin_trial(planned.collect::<anyhow::Result<_>>()?).await?;
+        let mut planned = BTreeSet::new();
+        for step in faults {
+            let (region, peer) = link::regions_of(self.stage, step)?;
+            planned.extend(peer.into_iter().chain([region]));
+        }
+        self.stage.operator.begin_trial(planned).await?;
         let start = Instant::now();
         let perform = async |step: &Step| {
             sleep_until(start + step.at).await;
