@@ -58,6 +58,8 @@ impl Impact {
                     if injection.can_take_region_down || is_repeated {
                         impact.down.insert(region.clone());
                     }
+                    // Either end of a link can be marked Lost, or hold the write region of a table.
+                    impact.down.extend(injection.peer_region().map(str::to_owned));
                     impact.lost.extend(injection.is_outage.then(|| region.clone()));
                 } else if step.action == Action::Operate(Operation::Fail) {
                     impact.down.insert(region.clone());
