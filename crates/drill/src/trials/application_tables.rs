@@ -16,6 +16,7 @@ use meridian_client::cluster_file::Cluster;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::admin;
+use crate::faults::link;
 use crate::faults::timeline::{Course, EventKind, Timeline};
 use crate::measure::probes::{Prober, application_tables};
 use crate::measure::user_tables::exposure_by_table;
@@ -43,6 +44,8 @@ struct Placement {
 #[derive(Debug, Default)]
 struct Impact {
     regions: BTreeSet<String>,
+    /// The other ends of the links with a fault.
+    peers: BTreeSet<String>,
     /// Clients had to leave a region.
     is_outage: bool,
     /// An operator's action made them leave, and not a fault.
@@ -163,10 +166,12 @@ impl Impact {
         let steps = stage.scenario.steps().filter(|step| {
             matches!(step.action, Action::Fault { scope: Scope::Region | Scope::Majority, .. })
         });
-        let regions = steps.filter_map(|step| stage.region_of(step).ok());
+        let ends: Vec<_> = steps.filter_map(|step| link::regions_of(stage, step).ok()).collect();
+        let regions = ends.iter().map(|(region, _)| region.clone());
         let outage = course.events.iter().find(|event| event.is_outage);
         Impact {
             regions: regions.chain(events.map(|event| event.region.clone())).collect(),
+            peers: ends.iter().filter_map(|(_, peer)| peer.clone()).collect(),
             is_outage: outage.is_some(),
             is_operated: outage.is_some_and(|event| event.kind != EventKind::Fault),
         }
@@ -232,6 +237,10 @@ impl Expectations {
             Some("the scenario disrupts several regions".to_owned())
         } else if placement.needs_other_regions {
             Some("it is strong or has an RPO limit, and so depends on other regions".to_owned())
+        } else if let Some(peer) =
+            placement.write_region.as_ref().filter(|it| impact.peers.contains(*it))
+        {
+            Some(format!("the link to its write region, {peer}, has a fault"))
         } else if !placement.regions.contains(region) {
             None
         } else if placement.regions.len() < self.region_count.max(2) {
@@ -271,7 +280,8 @@ mod tests {
         is_operated: bool,
     ) -> String {
         let regions = regions.iter().map(|name| (*name).to_owned()).collect();
-        let exemptions = before.exemptions(&Impact { regions, is_outage, is_operated });
+        let exemptions =
+            before.exemptions(&Impact { regions, is_outage, is_operated, ..Impact::default() });
         Vec::from_iter(exemptions.into_keys()).join(" ")
     }
 
@@ -284,6 +294,13 @@ mod tests {
         assert_eq!(exempt(&auto, &["a"], true, false), "regional");
         assert_eq!(exempt(&auto, &["a"], false, false), "pinned regional");
         assert_eq!(exempt(&auto, &["a", "b"], true, false), "away global pinned regional");
+    }
+
+    #[test]
+    fn a_table_that_is_written_across_a_faulty_link_is_exempt() {
+        let (regions, peers) = (["b".to_owned()].into(), ["a".to_owned()].into());
+        let exemptions = expectations().exemptions(&Impact { regions, peers, ..Impact::default() });
+        assert_eq!(Vec::from_iter(exemptions.into_keys()), ["away", "pinned"]);
     }
 
     #[test]
