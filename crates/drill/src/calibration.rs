@@ -32,7 +32,7 @@ const DIVISORS: [f64; 5] = [16.0, 8.0, 4.0, 2.0, 1.0];
 const HEADROOM: f64 = 2.0;
 /// The lowest rate, in writes a second.
 const RATE_MIN: f64 = 5.0;
-/// Steps at the lowest rate after which the cluster is given up. It may still be electing leaders.
+/// Steps at the lowest rate after which the search ends. The cluster may still be electing leaders.
 const ATTEMPTS_MAX: usize = 15;
 /// Requests of a step that must be served within the latency limit, in hundredths.
 const SERVED_PERCENT_MIN: usize = 90;
@@ -56,6 +56,17 @@ pub struct Calibration<'a> {
     pub latency_limit: Duration,
 }
 
+/// How a step was served.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Served {
+    Nothing,
+    /// Too few requests within the latency limit.
+    Partly,
+    Fully {
+        median_write_ms: f64,
+    },
+}
+
 /// Whether the nodes share this machine with the drill.
 pub fn is_playground(cluster: &Cluster) -> bool {
     cluster.control.is_some()
@@ -73,14 +84,14 @@ impl Calibration<'_> {
         let rate = search(default_rate, async |offered: f64| self.step(offered).await).await?;
         let rate = rate.with_context(|| {
             format!(
-                "the playground cannot carry any load: it does not serve {RATE_MIN} writes a second within {:?}, so \
+                "the playground cannot carry any load: it has served no request within {:?}, so \
                  no fault was injected. Stop other programs, run fewer nodes, or use a release build",
                 self.latency_limit
             )
         })?;
         if rate < default_rate {
             let warning = format!(
-                "the load is lowered from {default_rate} to {rate} writes/s, which this machine sustains with \
+                "the load is lowered from {default_rate} to {rate} writes/s, so that this machine has \
                  capacity to spare for a recovery; --rate sets another load"
             );
             warn(report, progress, warning);
@@ -89,7 +100,7 @@ impl Calibration<'_> {
         Ok(rate)
     }
 
-    async fn step(&self, rate: f64) -> anyhow::Result<Option<f64>> {
+    async fn step(&self, rate: f64) -> anyhow::Result<Served> {
         let profile = Profile {
             table: self.table.to_owned(),
             rate,
@@ -100,7 +111,7 @@ impl Calibration<'_> {
         };
         let load = Load::start(Clock::start(), &profile, &self.cluster.router, self.writers, 0)?;
         tokio::time::sleep(STEP_TIME).await;
-        Ok(median_write_ms(&load.finish().await, self.latency_limit))
+        Ok(judge(&load.finish().await, self.latency_limit))
     }
 }
 
@@ -135,35 +146,46 @@ pub async fn on_scratch_table(
     Ok(rate)
 }
 
-/// The median latency of the writes; none if too few requests were served within `limit`.
-fn median_write_ms(records: &[Record], limit: Duration) -> Option<f64> {
+fn judge(records: &[Record], limit: Duration) -> Served {
     let served = || records.iter().filter(|call| call.served() && call.latency() <= nanos(limit));
     let writes = served().filter(|call| call.write().is_some());
     let latencies: Vec<f64> = writes.map(|call| ms(call.latency())).collect();
     let is_served = served().count() * 100 >= records.len() * SERVED_PERCENT_MIN;
-    percentile(&latencies, 50.0).filter(|_| is_served)
+    match percentile(&latencies, 50.0) {
+        Some(median_write_ms) if is_served => Served::Fully { median_write_ms },
+        _ if served().count() > 0 => Served::Partly,
+        _ => Served::Nothing,
+    }
 }
 
-/// The highest sustained rate; none if not even the lowest is. `step` offers a load and returns [`median_write_ms`].
+/// The highest sustained rate, or else the lowest, because the machine may be busy only for now. None if no request
+/// is served. `step` offers a load.
 async fn search(
     default_rate: f64,
-    mut step: impl AsyncFnMut(f64) -> anyhow::Result<Option<f64>>,
+    mut step: impl AsyncFnMut(f64) -> anyhow::Result<Served>,
 ) -> anyhow::Result<Option<f64>> {
     let (mut sustained, mut first_ms) = (RATE_MIN.min(default_rate), None);
+    let mut has_served = false;
     for _ in 0..ATTEMPTS_MAX {
-        first_ms = step(sustained * HEADROOM).await?;
-        if first_ms.is_some() {
-            break;
+        match step(sustained * HEADROOM).await? {
+            Served::Nothing => {}
+            Served::Partly => has_served = true,
+            Served::Fully { median_write_ms } => {
+                first_ms = Some(median_write_ms);
+                break;
+            }
         }
     }
-    let Some(mut fastest_ms) = first_ms else { return Ok(None) };
+    let Some(mut fastest_ms) = first_ms else { return Ok(has_served.then_some(sustained)) };
     for rate in DIVISORS.map(|divisor| (default_rate / divisor).floor()) {
         if rate <= sustained {
             continue;
         }
         match step(rate * HEADROOM).await? {
-            Some(median_ms) if median_ms <= fastest_ms * SLOWDOWN_MAX + SLOWDOWN_SLACK_MS => {
-                (sustained, fastest_ms) = (rate, fastest_ms.min(median_ms));
+            Served::Fully { median_write_ms }
+                if median_write_ms <= fastest_ms * SLOWDOWN_MAX + SLOWDOWN_SLACK_MS =>
+            {
+                (sustained, fastest_ms) = (rate, fastest_ms.min(median_write_ms));
             }
             _ => break,
         }
@@ -181,8 +203,13 @@ mod tests {
         let mut steps = 0;
         let step = async |offered: f64| {
             steps += 1;
-            let is_served = steps > cold_steps && offered < capacity;
-            anyhow::Ok(is_served.then(|| 10.0 / (1.0 - offered / capacity)))
+            anyhow::Ok(if steps <= cold_steps {
+                Served::Nothing
+            } else if offered < capacity {
+                Served::Fully { median_write_ms: 10.0 / (1.0 - offered / capacity) }
+            } else {
+                Served::Partly
+            })
         };
         let rate = search(300.0, step).await.unwrap();
         (rate, steps)
@@ -195,7 +222,8 @@ mod tests {
         assert_eq!(searched(160.0, 0).await, (Some(37.0), 4));
         assert_eq!(searched(160.0, 3).await, (Some(37.0), 7));
         assert_eq!(searched(20.0, 0).await, (Some(RATE_MIN), 2));
-        assert_eq!(searched(1.0, 0).await, (None, ATTEMPTS_MAX));
+        assert_eq!(searched(1.0, 0).await, (Some(RATE_MIN), ATTEMPTS_MAX));
+        assert_eq!(searched(160.0, ATTEMPTS_MAX).await, (None, ATTEMPTS_MAX));
     }
 
     #[test]
@@ -214,9 +242,9 @@ mod tests {
         };
         let mut records = vec![call(Fate::Ok, 4); 9];
         records.push(call(Fate::Failed, 1));
-        assert_eq!(median_write_ms(&records, SCRATCH_LATENCY_LIMIT), Some(4.0));
+        assert_eq!(judge(&records, SCRATCH_LATENCY_LIMIT), Served::Fully { median_write_ms: 4.0 });
         records.push(call(Fate::Ok, 600));
-        assert_eq!(median_write_ms(&records, SCRATCH_LATENCY_LIMIT), None);
-        assert_eq!(median_write_ms(&[], SCRATCH_LATENCY_LIMIT), None);
+        assert_eq!(judge(&records, SCRATCH_LATENCY_LIMIT), Served::Partly);
+        assert_eq!(judge(&[], SCRATCH_LATENCY_LIMIT), Served::Nothing);
     }
 }
