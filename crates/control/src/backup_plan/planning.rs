@@ -151,7 +151,10 @@ impl<'a> Planning<'a> {
         let mut names = Vec::new();
         for (name, table) in self.global.tables().iter() {
             let runs = plan.global_tables.get(&table.table);
-            if plan.settings.selects(name, runs.is_some_and(|runs| !runs.tagged_in.is_empty()))
+            if plan
+                .settings
+                .selector()
+                .selects(name, runs.is_some_and(|runs| !runs.tagged_in.is_empty()))
                 && self.responsible_region(plan, table.table, &table.snapshot()) == Some(region)
             {
                 names.push(name.clone());

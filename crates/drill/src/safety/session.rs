@@ -13,7 +13,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures_util::FutureExt as _;
 use meridian_control::drills::lease::RegionClaim;
 
