@@ -57,7 +57,7 @@ impl Load {
         }
         let writer = match &mut self.writer {
             Some(writer) => writer,
-            none => none.insert(self.tree.new_table(false)?),
+            none => none.insert(self.tree.new_table(false)?.syncing_each_write()),
         };
         self.is_broken = true;
         debug_assert!(writer.rows() == 0 || writer.last() < key, "rows come in order");

@@ -39,6 +39,7 @@ pub struct TableWriter {
     pending: Vec<u8>,
     handed: u64,
     synced: u64,
+    sync_bytes: u64,
     rows: Rows,
     index: Rows,
     /// The last block, whose row in the index depends on the next key.
@@ -75,6 +76,7 @@ impl TableWriter {
             pending,
             handed: 0,
             synced: 0,
+            sync_bytes: SYNC_BYTES,
             rows: Rows::default(),
             index: Rows::default(),
             unindexed: None,
@@ -84,6 +86,13 @@ impl TableWriter {
             hashes: Vec::new(),
             is_done: false,
         })
+    }
+
+    /// Syncs each write. A sync of the Raft log waits for the file's sync in progress, which matters if the file is
+    /// written for minutes at nearly the speed of the disk.
+    pub fn syncing_each_write(mut self) -> Self {
+        self.sync_bytes = 0;
+        self
     }
 
     /// Adds a row behind all others: a value, or that the key was removed.
@@ -171,7 +180,7 @@ impl TableWriter {
         written.map_err(|e| StorageError::io("write", &self.files.path(&name), e))?;
         self.handed += self.pending.len() as u64;
         self.pending.clear();
-        if self.handed - self.synced >= SYNC_BYTES { self.sync() } else { Ok(()) }
+        if self.handed - self.synced >= self.sync_bytes { self.sync() } else { Ok(()) }
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
