@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use meridian_admin::calls;
+use meridian_admin::tool_tables::is_application_table;
 use meridian_admin::types::{Objectives, Table};
 use meridian_client::cluster_file::Cluster;
 use meridian_client::dynamo::{
@@ -28,9 +29,6 @@ use crate::cluster::admin;
 use crate::measure::downtime::{Response, Track};
 use crate::workload::record::{Clock, Nanos, nanos};
 
-/// The default table of `meridian monitor`.
-pub const MONITOR_TABLE: &str = "meridian-monitor";
-
 const ENTRIES_PER_S_MAX: u64 = 100;
 const INTERVAL_MS_MIN: u64 = 100;
 /// Up to this interval, a probe covers the partitions of a new table. Beyond it, covering fewer is preferred.
@@ -38,12 +36,6 @@ const FULL_INTERVAL_MS_MAX: u64 = 1_000;
 const PARTITIONS_OF_NEW_TABLE: u64 = 4;
 /// The limit of `ProbeTable`.
 const PARTITIONS_MAX: u64 = 16;
-
-/// Whether a table belongs to an application, and not to a drill, a monitor or an index.
-pub fn is_application_table(name: &str) -> bool {
-    let is_id = |id: &str| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    name != MONITOR_TABLE && !name.contains('/') && !name.strip_prefix("drill-").is_some_and(is_id)
-}
 
 /// The application tables that a region serves, according to the first of its nodes that responds.
 pub async fn application_tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Table>> {
@@ -190,6 +182,7 @@ fn response_of(outcome: Outcome) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meridian_admin::tool_tables::MONITOR_TABLE;
 
     #[test]
     fn the_rate_is_bounded_for_any_number_of_tables() {
@@ -220,7 +213,9 @@ mod tests {
     #[test]
     fn the_tables_of_drills_and_monitors_are_not_probed() {
         let drill = crate::safety::journal::new_name();
-        let names = ["orders", "drill-bits", "orders/by-date", MONITOR_TABLE, drill.as_str()];
-        assert_eq!(names.map(is_application_table), [true, true, false, false, false]);
+        let scratch = format!("{drill}-calibration");
+        assert_eq!(["orders", "drill-bits"].map(is_application_table), [true; 2]);
+        let others = ["orders/by-date", MONITOR_TABLE, &drill, &scratch];
+        assert_eq!(others.map(is_application_table), [false; 4]);
     }
 }

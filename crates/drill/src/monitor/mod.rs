@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use meridian_admin::tool_tables::MONITOR_TABLE;
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
 
@@ -40,7 +41,6 @@ use crate::cli::args::{Output, Shell};
 use crate::cli::consistency::ConsistencyArgs;
 use crate::cli::durations::span;
 use crate::cli::interrupts::Interrupts;
-use crate::measure::probes::MONITOR_TABLE;
 use crate::report::Verdict;
 use canary::Canary;
 use lock_file::LockFile;

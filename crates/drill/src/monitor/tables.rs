@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use meridian_admin::tool_tables::is_application_table;
 use meridian_admin::types::{Objectives, RegionState, StrandedTables};
 use meridian_admin::{calls, objectives};
 use meridian_client::cluster_file::{Cluster, Region};
@@ -22,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::admin::Admin;
-use crate::measure::probes::{Prober, application_tables, is_application_table};
+use crate::measure::probes::{Prober, application_tables};
 use crate::report::{TableExposure, TableTerms, TableTrial, TrialReport};
 use crate::workload::record::{Clock, Nanos};
 
