@@ -93,6 +93,7 @@ pub fn current(known: Option<&Cluster>, answer: &Regions, like: &str) -> anyhow:
     regions.sort_by_key(place);
     Ok(Cluster {
         router: known.map(|known| known.router.clone()).unwrap_or_default(),
+        router_admins: known.map(|known| known.router_admins.clone()).unwrap_or_default(),
         router_regional: known.and_then(|known| known.router_regional.clone()),
         router_admin: known.and_then(|known| known.router_admin.clone()),
         control: known.and_then(|known| known.control.clone()),

@@ -24,6 +24,9 @@ pub struct Cluster {
     /// Admin URL of the router.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router_admin: Option<String>,
+    /// Admin URLs of further routers; see [`Cluster::all_router_admins`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub router_admins: Vec<String>,
     /// URL of the playground itself, which starts nodes again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control: Option<String>,
@@ -58,6 +61,12 @@ pub struct Node {
 }
 
 impl Cluster {
+    /// The admin URL of each router, once.
+    pub fn all_router_admins(&self) -> Vec<String> {
+        let first = self.router_admin.iter().filter(|url| !self.router_admins.contains(url));
+        first.chain(&self.router_admins).cloned().collect()
+    }
+
     pub fn read(file: &Path) -> anyhow::Result<Cluster> {
         Cluster::read_as(file, |text| Ok(serde_json::from_str(text)?))
     }

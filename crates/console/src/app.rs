@@ -23,7 +23,7 @@ pub struct App {
 impl App {
     pub fn new(options: Options, address: SocketAddr) -> anyhow::Result<App> {
         let sessions = Sessions::new(&options, address.ip().is_loopback())?;
-        let monitor = Monitor::new(options.source.clone(), &options.routers, sessions.owner())?;
+        let monitor = Monitor::new(options.source.clone(), sessions.owner())?;
         Ok(App {
             address,
             program: std::env::current_exe()?,

@@ -6,8 +6,6 @@ use std::path::PathBuf;
 
 pub struct Options {
     pub source: Source,
-    /// The admin URLs of routers, in addition to `router_admin` of the cluster file.
-    pub routers: Vec<String>,
     pub owner: Owner,
     /// Whether the cluster has a secret or requires access keys. The console asks the cluster if this is absent.
     pub is_protected: Option<bool>,
@@ -52,6 +50,7 @@ impl Source {
                 let node = Node { id: 1, pid: None, endpoint, admin, data_dir: String::new() };
                 Ok(Cluster {
                     router: String::new(),
+                    router_admins: Vec::new(),
                     router_regional: None,
                     router_admin: None,
                     control: None,

@@ -10,9 +10,6 @@ pub struct ClusterExtras {
     /// The certificate of the cluster's authority, relative to the directory of the cluster file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// The admin URLs of all routers.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub router_admins: Vec<String>,
     /// The nodes are the pods of StatefulSets, whose ordinals cannot have gaps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub consecutive_ids: bool,
@@ -26,7 +23,7 @@ impl ClusterExtras {
             file.is_file().then(|| meridian_client::operator_file::read(file).ok()).flatten();
         match text.and_then(|text| serde_json::from_str(&text).ok()) {
             Some(fields @ Value::Object(_)) => serde_json::from_value(fields).with_context(|| {
-                format!("{}: `ca`, `router_admins` or `consecutive_ids` is invalid", file.display())
+                format!("{}: `ca` or `consecutive_ids` is invalid", file.display())
             }),
             _ => Ok(ClusterExtras::default()),
         }

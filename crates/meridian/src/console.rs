@@ -2,7 +2,6 @@
 //!
 //! Tested by `tests/console`.
 
-use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use meridian_client::stderr;
@@ -96,7 +95,6 @@ pub async fn run(
     }
     let read_tls = |(certificate, key)| Tls::read(TlsFiles { certificate, key, authority: None });
     let options = Options {
-        routers: ClusterExtras::read(&file)?.router_admins,
         source: Source::File(file),
         owner: Owner {
             secret_file: args.cluster_secret_file,
@@ -152,7 +150,6 @@ impl Embedded {
         let options = Options {
             is_playground: matches!(source, Source::File(_)),
             source,
-            routers: Vec::new(),
             owner: Owner::default(),
             is_protected: Some(self.is_protected),
             reports: shortened(&self.reports),

@@ -45,12 +45,12 @@ impl Sources {
         };
         Sources {
             nodes: cluster.nodes().map(|(_, node)| client(&node.admin)).collect(),
-            routers: cluster.router_admin.as_deref().map(client).into_iter().collect(),
+            routers: cluster.all_router_admins().iter().map(|url| client(url)).collect(),
         }
     }
 }
 
-/// Asks the nodes and the router of a cluster file, with its secret or the process's access key; see [`gather_from`].
+/// Asks the nodes and the routers of a cluster file, with its secret or the process's access key; see [`gather_from`].
 pub async fn gather(cluster: &Cluster) -> anyhow::Result<Readiness> {
     gather_from(Sources::of(cluster)).await
 }

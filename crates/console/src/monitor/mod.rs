@@ -88,14 +88,10 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(
-        source: Source,
-        routers: &[String],
-        own: Arc<Credentials>,
-    ) -> anyhow::Result<Monitor> {
+    pub fn new(source: Source, own: Arc<Credentials>) -> anyhow::Result<Monitor> {
         let mut snapshot = Snapshot::of(Arc::new(source.read()?));
-        let routers = snapshot.cluster.router_admin.iter().chain(routers);
-        snapshot.routers = routers.map(|url| (url.clone(), Default::default())).collect();
+        let routers = snapshot.cluster.all_router_admins().into_iter();
+        snapshot.routers = routers.map(|url| (url, Default::default())).collect();
         let state = State {
             snapshot,
             viewer: None,

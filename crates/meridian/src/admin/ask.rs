@@ -3,7 +3,6 @@
 use super::AdminArgs;
 use super::args::AdminCommand;
 use super::receipts::Receipts;
-use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::{AdminClient, CallError};
@@ -67,7 +66,6 @@ impl Cluster {
         };
         match (&shell.cluster, args.endpoint.is_empty()) {
             (Some(file), _) => {
-                let other_routers = ClusterExtras::read(file)?.router_admins;
                 let mut file = cluster_file::Cluster::read(file)?;
                 if args.command.needs_members() {
                     file = cluster.with_members(file, &args.command).await;
@@ -78,8 +76,7 @@ impl Cluster {
                 cluster.regions = file.regions.iter().map(admin).collect();
                 cluster.ids = file.nodes().map(|(_, node)| (node.admin.clone(), node.id)).collect();
                 if cluster.routers.is_empty() {
-                    let first = file.router_admin.filter(|url| !other_routers.contains(url));
-                    cluster.routers.extend(first.into_iter().chain(other_routers));
+                    cluster.routers = file.all_router_admins();
                 }
                 cluster.control = file.control;
             }
@@ -102,7 +99,12 @@ impl Cluster {
         let client = |url: &str| self.client(url, MEMBERS_TIMEOUT);
         let mut current = members::refreshed_by(file.clone(), client).await;
         // These commands do not send the secret in clear text to an address that the user did not name.
-        if matches!(command, AdminCommand::Status { .. } | AdminCommand::DebugBundle { .. }) {
+        if matches!(
+            command,
+            AdminCommand::Status { .. }
+                | AdminCommand::Readiness(_)
+                | AdminCommand::DebugBundle { .. }
+        ) {
             for region in &mut current.regions {
                 region
                     .nodes

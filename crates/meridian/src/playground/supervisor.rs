@@ -257,6 +257,7 @@ impl Supervisor {
         let mut inner = self.inner.lock().await;
         let cluster = Cluster {
             router: self.url(router.local()),
+            router_admins: Vec::new(),
             router_regional: router.local_regional().map(|address| self.url(address)),
             router_admin: Some(self.url(router.local_admin())),
             control: Some(self.url(control)),
