@@ -183,7 +183,6 @@ mod tests {
         let (endpoint, admin) = (String::new(), String::new());
         let options = Options {
             source: Source::Node { region: "eu".to_owned(), endpoint, admin },
-            routers: Vec::new(),
             owner: Owner::default(),
             is_protected: Some(is_protected),
             is_playground: false,
