@@ -9,8 +9,8 @@ from support.meridian import create_table, insist, until
 HOME, AWAY = REGIONS[:2]
 
 
-@pytest.mark.soak
-def test_the_loss_of_each_region_is_predicted(program, folder, page):
+@pytest.mark.soak(minutes=1)
+def test_the_loss_of_each_region_is_predicted(program, folder, page, screenshots=""):
     with playground(program, folder, regions=2) as cluster:
         cluster.create_global_table("orders")
         create_table(cluster.endpoint(), "local")
@@ -30,7 +30,7 @@ def test_the_loss_of_each_region_is_predicted(program, folder, page):
         expect(page.locator("[data-table=local]")).to_contain_text("only copy")
         expect(page.locator("#protections")).to_contain_text("deletion protection")
         expect(page.locator("#capacity")).to_contain_text("an estimated")
-        page.screenshot(path=folder / "readiness.png", full_page=True)
+        page.screenshot(path=f"{screenshots or folder}/readiness.png", full_page=True)
 
         with page.expect_navigation():
             page.get_by_role("link", name=AWAY, exact=True).click()

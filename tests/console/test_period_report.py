@@ -51,7 +51,7 @@ def record(admin, run):
 
 
 @pytest.mark.ci
-def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, page):
+def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, page, screenshots=""):
     earlier = folder / "drill-report"
     earlier.mkdir()
     names = [HOSTILE, "w" * 255, *(f"table-{number:02}" for number in range(60))]
@@ -96,7 +96,7 @@ def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, p
     )
 
     page.set_content((folder / "recovery-report/report.html").read_text(encoding="utf-8"))
-    page.screenshot(path=folder / "report.png", full_page=True)
+    page.screenshot(path=f"{screenshots or folder}/report.png", full_page=True)
     expect(page.locator("dl").first).to_contain_text(summary["cluster"]["id"])
     expect(page.locator("dl").first).to_contain_text(summary["cluster"]["versions"][0])
     expect(page.locator("#tables tbody tr").first).to_contain_text("ordersmissed")
@@ -115,6 +115,6 @@ def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, p
     )
     assert page.locator("html, .wide, td, th, figure").evaluate_all(clipped) == []
     expect(page.locator("body")).to_have_css("color", "rgb(0, 0, 0)")
-    pdf = page.pdf(path=folder / "report.pdf", prefer_css_page_size=True)
+    pdf = page.pdf(path=f"{screenshots or folder}/report.pdf", prefer_css_page_size=True)
     width, height = map(float, re.search(rb"/MediaBox \[0 0 ([\d.]+) ([\d.]+)\]", pdf).groups())
     assert abs(width - 595) < 2 and abs(height - 842) < 2, "A4, in points"
