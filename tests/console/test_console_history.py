@@ -118,7 +118,7 @@ def test_an_outage_is_recorded_while_no_page_is_open(program, folder, page, scre
             "node 1 of us-east-1 is ready",
         ):
             assert event in text, event
-        assert [segments(visitor.get("/node", id=id).body, "Memory") for id in "12"] == [2, 1]
+        assert [segments(visitor.get("/node", id=id).body, "Memory") for id in ("1", "11")] == [2, 1]
         assert segments(visitor.get("/table/history", table="scratch").body, "Throughput") == 1
 
         page.goto(cluster.url + "tables")

@@ -38,9 +38,13 @@ def holder(cluster: Cluster) -> dict | None:
     return get(cluster, "/admin/drill")["holder"]
 
 
-def home_state(cluster: Cluster) -> str:
+def state_of(cluster: Cluster, name: str) -> str:
     regions = get(cluster, "/admin/regions")["regions"]
-    return next(region["state"] for region in regions if region["name"] == cluster.regions[0])
+    return next(region["state"] for region in regions if region["name"] == name)
+
+
+def home_state(cluster: Cluster) -> str:
+    return state_of(cluster, cluster.regions[0])
 
 
 def write_regions(cluster: Cluster) -> dict[str, str]:
@@ -169,6 +173,10 @@ def test_a_drill_outlasts_its_loss_of_the_majority_but_not_a_foreign_failure(pro
             (node,) = cluster.nodes(last)
             cluster.admin("fault", "start", "blackhole", "--node", node["id"], "--for", "20s")
             assert "which the drill did not cause" in drill.finish("failed")["error"]
+        # The foreign failure is the operator's to repair, and no global table can be deleted until then.
+        until("the faults have ended", lambda: not cluster.faults(last), 120)
+        if state_of(cluster, last) == "Lost":
+            until("the region is back", lambda: cluster.admin("region", "failback", last), 120)
         clean_up(cluster)
         cluster.expect_state({"faults": [], "tables": before["tables"], "regions": before["regions"]}, 120)
         assert [run["verdict"] for run in runs(cluster)] == ["failed"]

@@ -244,10 +244,10 @@ pub struct AccessArgs {
 /// The objectives and the stop condition of a drill.
 #[derive(Debug, Clone, Args)]
 pub struct LimitArgs {
-    /// Exit with status 3 if the RTO of a trial is longer.
+    /// Exit with status 3 if the RTO of a trial, or of a table that should fail over, is longer.
     #[arg(long, value_name = "DURATION", value_parser = span)]
     pub rto_max: Option<Duration>,
-    /// Exit with status 3 if the RPO of a trial is longer.
+    /// Exit with status 3 if the RPO of a trial, or of a table that should fail over, is longer.
     #[arg(long, value_name = "DURATION", value_parser = span)]
     pub rpo_max: Option<Duration>,
     /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.

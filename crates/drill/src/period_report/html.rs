@@ -30,9 +30,9 @@ const ABSENT: &str = "–";
 type Column = (&'static str, u8);
 
 const TABLE_COLUMNS: &[Column] = &[
-    ("Table", 22),
-    ("Verdict", 14),
-    ("Objective", 14),
+    ("Table", 20),
+    ("Verdict", 17),
+    ("Objective", 13),
     ("Worst RTO", 10),
     ("Worst RPO", 10),
     ("RTO trend", 9),

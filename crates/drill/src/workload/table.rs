@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::cli::consistency::ConsistencyArgs;
 use crate::workload::load::eventually;
 use crate::workload::strong::{self, is_strong};
-use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
+use meridian_client::dynamo::{Client, Operation, Outcome, error_message, is_refusal};
 use meridian_client::json::{list, text};
 
 /// Longest wait for each change of the table to be done.
@@ -204,6 +204,10 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
                 Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => break,
                 Outcome::Failed { code, body } if is_refusal(&code) => {
                     anyhow::bail!("{code}: {body}")
+                }
+                Outcome::Failed { code, body } if Instant::now() >= deadline => {
+                    let message = error_message(&body).unwrap_or(&code);
+                    anyhow::bail!("{} still has it: {message}", region.name)
                 }
                 last if Instant::now() >= deadline => {
                     anyhow::bail!("{} still has it: {last:?}", region.name)
