@@ -111,6 +111,8 @@ def test_a_killed_evacuation_is_undone_and_the_series_is_reported(program, folde
             kill_region(cluster, monitor, tolerance_ms=60_000)
             restore_region(cluster)
             until("the outage is recorded", lambda: runs(cluster)[-1]["kind"] == "outage", 120)
+            # The handover of the failback can count as a short outage, which must end first.
+            monitor.wait_until_quiet()
 
         *drills, outage = series = runs(cluster)[: passes + 3]
         assert [run["verdict"] for run in drills] == ["undone", "skipped", *["passed"] * passes], series

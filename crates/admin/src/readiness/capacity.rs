@@ -94,7 +94,8 @@ impl<'d> Demand<'d> {
     /// Errs on the high side, because the survivor already applies the lost region's writes.
     fn cpu(&self, region: &str) -> CapacityEstimate {
         // An empty sum would be -0.
-        let requests = |all: Vec<&TableLoad>| all.iter().fold(0.0, |sum, it| sum + it.requests_per_s);
+        let requests =
+            |all: Vec<&TableLoad>| all.iter().fold(0.0, |sum, it| sum + it.requests_per_s);
         let (moved, all) =
             (requests(self.moved_to(region)), requests(self.load_in(self.loss.region)));
         let added = match moved > 0.0 {
