@@ -60,6 +60,15 @@ fn pace(tables: u64, entries_per_s: u64) -> (Duration, u64) {
     (Duration::from_millis(interval_ms), (interval_ms / round_ms).min(PARTITIONS_MAX))
 }
 
+/// Spreads the tables over an interval. In an outage that has already begun, the first probe is also the earliest time at
+/// which a table can be seen to recover, so a round that fits into the rate of one second is sent at once.
+fn first_delay(interval: Duration, (position, count): (usize, usize), has_begun: bool) -> Duration {
+    if has_begun && interval <= Duration::from_secs(1) {
+        return Duration::ZERO;
+    }
+    interval.mul_f64(position as f64 / count as f64)
+}
+
 struct Shared {
     clock: Clock,
     client: Client,
@@ -97,7 +106,8 @@ impl Prober {
             let (interval, partitions) = pace(count as u64, ENTRIES_PER_S_MAX / groups);
             for (position, table) in group.into_iter().enumerate() {
                 let track = Arc::new(Mutex::new(Track::new(nanos(interval), outage_began)));
-                let first = Instant::now() + interval.mul_f64(position as f64 / count as f64);
+                let first = Instant::now()
+                    + first_delay(interval, (position, count), outage_began.is_some());
                 let request = json!({ "TableName": table, "Limit": partitions });
                 tasks.spawn(probe(shared.clone(), track.clone(), request, (first, interval)));
                 tracks.insert(table, track);
@@ -197,6 +207,16 @@ mod tests {
                 partitions >= 1 && tables * partitions * 1_000 <= ENTRIES_PER_S_MAX * interval_ms
             );
         }
+    }
+
+    #[test]
+    fn in_an_outage_only_a_large_round_is_spread() {
+        let last = |tables: usize, has_begun| {
+            let (interval, _) = pace(tables as u64, ENTRIES_PER_S_MAX);
+            first_delay(interval, (tables - 1, tables), has_begun).as_millis()
+        };
+        assert_eq!([last(4, false), last(4, true), last(100, true)], [120, 0, 0]);
+        assert!(last(2_500, true) > 24_000);
     }
 
     #[test]

@@ -48,7 +48,7 @@ use metrics::Metrics;
 use outage::Reports;
 
 /// Interval between checks for the beginning and the end of an outage, and for updates of its report.
-const TICK: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(50);
 
 /// Arguments of `meridian monitor`.
 #[derive(Debug, Clone, Args)]
