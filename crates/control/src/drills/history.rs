@@ -133,7 +133,11 @@ impl History {
 
     fn measure(&mut self, run: &Run) {
         let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
-        let rows = run.tables.iter().filter(|row| row.outcome != NOT_MEASURED);
+        // A figure above its limit that was not judged a miss is only the upper bound of a long probe interval.
+        let is_bound = |row: &Row| {
+            row.is_met.is_none() && row.rto_ms.zip(row.rto_ms_max).is_some_and(|(ms, max)| ms > max)
+        };
+        let rows = run.tables.iter().filter(|row| row.outcome != NOT_MEASURED && !is_bound(row));
         let tables = rows.map(|row| (row.table.clone(), (row.outcome.clone(), row.rto_ms)));
         let all = self.measured.entry(region.clone()).or_default();
         all.retain(|known| known.run != run.id);
@@ -209,7 +213,8 @@ mod tests {
         history.record(&run(3, 1..2));
         history.record(&run(1, 0..4));
         history.record(&Run { is_planned: true, ..run(4, 0..4) });
-        let mut unmeasured = run(5, 0..1);
+        let mut unmeasured = run(5, 0..2);
+        unmeasured.tables[1].rto_ms_max = Some(1);
         unmeasured.tables[0].outcome = NOT_MEASURED.to_owned();
         history.record(&unmeasured);
         history.record(&unmeasured);
