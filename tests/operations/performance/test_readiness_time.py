@@ -24,7 +24,7 @@ def awake(node):
 
 @pytest.mark.soak(minutes=10)
 def test_readiness_with_many_tables(program, folder, tables=2500, global_tables=250, partitions=4):
-    shape = ["--partitions", partitions, "--no-console"]
+    shape = ["--partitions", partitions]
     with Figures() as figures, playground(program, folder, *shape) as cluster:
         nodes = [node for region in cluster.cluster["regions"] for node in region["nodes"]]
 
