@@ -44,7 +44,7 @@ def p99_ms(running):
 
 
 def settle(program, endpoint, table):
-    """Waits until earlier work, such as compactions and the kernel's writeback, no longer shows in the latency."""
+    """Waits until earlier work, such as compactions and writeback, no longer shows in the latency."""
     os.sync()
     recent = collections.deque(maxlen=4)
 
