@@ -142,7 +142,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "statement": music | {"statement": "DELETE FROM music WHERE id = 'a'"},
                 "evacuate": region,
                 "fail-back": region,
-                "drill": {"region": "us-east-1", "scenario": "region-loss"},
+                "drill": {"region": "us-east-1", "confirm": "us-east-1", "scenario": "region-loss"},
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
                 "set-rpo": music | {"limit": "10s"},
