@@ -118,6 +118,15 @@ impl Changes {
                     let mut seen = self.seen();
                     if seen.tombstones.remove(&(site, key.clone())) {
                         let item = (table, key_of(layout::encoded_of(key)));
+                        // A later write also removes the tombstone, but replaces the item's record.
+                        let record = layout::item_key(table, layout::encoded_of(key));
+                        if !batch
+                            .ops
+                            .iter()
+                            .any(|op| matches!(op, Op::Put(key, _) if *key == record))
+                        {
+                            seen.unreplicated.drops(site, table, item.1.clone());
+                        }
                         seen.histories
                             .entry(item)
                             .or_default()

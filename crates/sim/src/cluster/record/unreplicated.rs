@@ -27,6 +27,10 @@ pub struct Unreplicated {
     /// The writes of each partition that no other site held at its last write.
     writes: BTreeMap<(Site, PartitionId), Vec<(String, Version)>>,
     exposures: Vec<Exposure>,
+    /// The newest delete of each key whose tombstone a site has dropped.
+    dropped: BTreeMap<(Site, TableId, String), Version>,
+    /// The newest generation of each region that has held anything.
+    generations: BTreeMap<usize, u32>,
 }
 
 impl Unreplicated {
@@ -34,6 +38,24 @@ impl Unreplicated {
     pub fn holds(&mut self, site: Site, table: Option<TableId>, key: String, version: Version) {
         let known = self.held.entry((table, key)).or_default().entry(site).or_default();
         *known = version.max(*known);
+        if site.generation != u32::MAX {
+            let newest = self.generations.entry(site.region).or_default();
+            *newest = site.generation.max(*newest);
+        }
+    }
+
+    /// A site has dropped the tombstone of the newest version that it holds of an item.
+    pub fn drops(&mut self, site: Site, table: TableId, key: String) {
+        let held = self.held.get(&(Some(table), key.clone())).and_then(|sites| sites.get(&site));
+        self.dropped.extend(held.map(|version| ((site, table, key), *version)));
+    }
+
+    /// A region that is rebuilt after a tombstone was dropped has that delete, which supersedes the earlier writes, without
+    /// its version: it never gets the item.
+    fn is_implied(&self, site: Site, table: TableId, key: &str, version: Version) -> bool {
+        let is_replaced = |at: Site| self.generations.get(&at.region) > Some(&at.generation);
+        self.dropped.get(&(site, table, key.to_owned())) >= Some(&version)
+            && self.holders(table, key, Version::default()).all(|at| at == site || is_replaced(at))
     }
 
     /// The sites that have held this version of an item, or a newer one.
@@ -63,7 +85,10 @@ impl Unreplicated {
         let (mut oldest, mut newest) = (write.clone(), write.clone());
         for partition in lineage {
             let mut writes = self.writes.remove(&(site, *partition)).unwrap_or_default();
-            writes.retain(|(key, version)| self.holders(table, key, *version).all(|at| at == site));
+            writes.retain(|(key, version)| {
+                self.holders(table, key, *version).all(|at| at == site)
+                    && !self.is_implied(site, table, key, *version)
+            });
             // The reserved version of a transaction can follow greater ones.
             for other in &writes {
                 if other.1 < oldest.1 {
@@ -85,5 +110,31 @@ impl Unreplicated {
 
     pub fn take_exposures(&mut self) -> Vec<Exposure> {
         std::mem::take(&mut self.exposures)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::Hlc;
+
+    #[test]
+    fn a_dropped_delete_is_exposed_until_every_site_that_had_the_item_is_rebuilt() {
+        let (table, own) = (TableId(1), Site { region: 0, generation: 0 });
+        let other = |generation| Site { region: 1, generation };
+        let at = |ms| Version { hlc: Hlc::from_ms(ms), ..Version::default() };
+        let write = |record: &mut Unreplicated, key: &str, ms| {
+            record.holds(own, Some(table), key.to_owned(), at(ms));
+            record.wrote(own, table, &[PartitionId(1)], (key.to_owned(), at(ms)));
+            record.take_exposures().pop().map(|exposure| exposure.span_ms())
+        };
+        let mut record = Unreplicated::default();
+        record.holds(other(0), Some(table), "deleted".to_owned(), at(1));
+        write(&mut record, "deleted", 10);
+        write(&mut record, "deleted", 20);
+        record.drops(own, table, "deleted".to_owned());
+        assert_eq!(write(&mut record, "next", 100), Some(90));
+        record.holds(other(1), Some(table), "backfilled".to_owned(), at(1));
+        assert_eq!(write(&mut record, "last", 150), Some(50));
     }
 }
