@@ -9,6 +9,8 @@ use meridian_runtime::Planted;
 
 /// How many seeds a search may take.
 const SEARCH_SEEDS_MAX: usize = 160;
+/// Ends the search for a bug whose needs no plan meets.
+const CANDIDATE_SEEDS_MAX: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bug {
@@ -126,7 +128,8 @@ pub const BUGS: &[Bug] = &[
     bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
         .splitting(ITEMS)
         .violating("restore"),
-    bug("premature-deletion", Planted::PrematureDeletion, &[Event::DaysPass]),
+    // Days never pass in a plan with the table `items`.
+    bug("premature-deletion", Planted::PrematureDeletion, &[Event::DaysPass]).on_any_table(),
     bug("rpo-by-status", Planted::RpoByStatus, &[Event::RegionOutage])
         .bounded()
         .violating("rpo-limit"),
@@ -266,7 +269,7 @@ impl Bug {
                     false => !self.avoids.iter().any(|event| plan.enables(*event)),
                 }
         };
-        (1..).filter(is_promising).take(SEARCH_SEEDS_MAX)
+        (1..=CANDIDATE_SEEDS_MAX).filter(is_promising).take(SEARCH_SEEDS_MAX)
     }
 }
 
