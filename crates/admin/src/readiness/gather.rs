@@ -4,16 +4,16 @@
 //!
 //! - It changes nothing and wakes no partition, and the number of requests does not depend on the number of tables.
 //!
-//! Tested by `tests/operations/regions/test_readiness.py`.
+//! Tested below, and by `tests/operations/regions/test_readiness.py`.
 
 use super::evidence::Evidence;
 use super::predict::predict;
-use crate::calls;
 use crate::client::{AdminClient, CallError};
 use crate::health::routers::status_of_metrics;
 use crate::types::{
     Measurements, NodeEvidence, Objectives, Readiness, ReadinessQuery, RouterStatus,
 };
+use crate::{calls, objectives};
 use anyhow::anyhow;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all, join3};
@@ -103,12 +103,8 @@ async fn ask_nodes(clients: &[AdminClient]) -> anyhow::Result<Evidence> {
         }
     }
     let asked = Vec::from_iter(ready.into_values().map(ask_region));
-    for response in join_all(asked).await {
-        match response {
-            Ok(region) => add_region(&mut evidence, region),
-            Err(error) => errors.push(error),
-        }
-    }
+    let responses = join_all(asked).await.into_iter();
+    add_regions(&mut evidence, responses.filter_map(|it| it.map_err(|it| errors.push(it)).ok()));
     if evidence.nodes.iter().any(|node| node.view.is_some()) {
         return Ok(evidence);
     }
@@ -145,16 +141,19 @@ async fn ask_region(clients: Vec<&AdminClient>) -> Result<RegionResponse, CallEr
     Err(failure.expect("a region is listed only with a node"))
 }
 
-fn add_region(evidence: &mut Evidence, response: RegionResponse) {
+fn add_regions(evidence: &mut Evidence, responses: impl IntoIterator<Item = RegionResponse>) {
+    let mut stored = Vec::new();
+    for response in responses {
+        add_region(evidence, &mut stored, response);
+    }
+    evidence.objectives = objectives::merged(stored).tables;
+}
+
+fn add_region(evidence: &mut Evidence, stored: &mut Vec<Objectives>, response: RegionResponse) {
     let RegionResponse { node, objectives, measurements } = response;
     let region = &node.region;
     match objectives {
-        Ok(objectives) => {
-            for (table, objective) in objectives.tables {
-                let known = evidence.objectives.entry(table).or_default();
-                *known = known.strictest(objective);
-            }
-        }
+        Ok(objectives) => stored.push(objectives),
         Err(error) if is_unsupported(&error) => {}
         Err(error) => {
             evidence.problems.push(format!("cannot read the objectives in {region}: {error}"));
@@ -207,5 +206,28 @@ fn add_routers(evidence: &mut Evidence, routers: Vec<(String, Result<RouterStatu
                 evidence.problems.push(format!("the router at {url} was not checked: {error}"));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Objective, TableObjective};
+
+    #[test]
+    fn an_objective_that_only_a_stale_region_has_is_ignored() {
+        let region = |revision, name: &str| RegionResponse {
+            node: NodeEvidence::default(),
+            objectives: Ok(Objectives {
+                objectives: vec![Objective { name: name.to_owned(), ..Objective::default() }],
+                tables: [(name.to_owned(), TableObjective::default())].into(),
+                revision,
+                ..Objectives::default()
+            }),
+            measurements: Ok(Measurements::default()),
+        };
+        let mut evidence = Evidence::default();
+        add_regions(&mut evidence, [region(9, "current"), region(3, "removed")]);
+        assert_eq!(Vec::from_iter(evidence.objectives.keys()), ["current"]);
     }
 }
