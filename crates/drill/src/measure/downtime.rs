@@ -143,10 +143,12 @@ impl Track {
 
     /// The longest downtime that began before `end`. `starts` has the T0 of each step, in order of time.
     pub fn availability(&self, starts: &[Nanos], end: Nanos) -> Availability {
+        self.refusal.clone().map_or_else(|| self.observed(starts, end), Availability::Unknown)
+    }
+
+    /// The same for the probes that preceded a refusal, if there was one.
+    pub fn observed(&self, starts: &[Nanos], end: Nanos) -> Availability {
         let t0 = starts.first().copied().unwrap_or(end);
-        if let Some(why) = &self.refusal {
-            return Availability::Unknown(why.clone());
-        }
         if !self.was_probed(t0) {
             return Availability::Unknown("no probe was completed after T0".to_owned());
         }

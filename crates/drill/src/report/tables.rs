@@ -92,6 +92,13 @@ impl TableTrial {
                 {
                     Comparison::Missed(missed("RTO", "without a recovery", limit))
                 }
+                (Availability::Unknown(_), _) => match track.observed(terms.starts, healing) {
+                    Availability::Down(down) if !is_within(down.proven) => {
+                        let proven = format!("at least {}", time(down.proven / MS));
+                        Comparison::Missed(missed("RTO", &proven, limit))
+                    }
+                    _ => Comparison::Undecided,
+                },
                 _ => Comparison::Undecided,
             }
         });
@@ -300,7 +307,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::downtime::probed;
+    use crate::measure::downtime::{Response, probed};
     use crate::report::{Trial, TrialReport, Verdict, html, junit};
     use TableOutcome::{NotMeasured, NotRecovered, Recovered, Unaffected, Unavailable};
 
@@ -347,6 +354,16 @@ mod tests {
         ] {
             let result = judged("orders", interval_ms, until_ms, &terms).result;
             assert_eq!((result.outcome, result.is_met), expected, "{interval_ms} {until_ms}");
+        }
+    }
+
+    #[test]
+    fn a_refused_probe_does_not_hide_an_earlier_miss() {
+        for (until_ms, is_met) in [(11_500, None), (45_000, Some(false)), (90_000, Some(false))] {
+            let mut track = probed(Track::new(100 * MS, None), 0, &[0..0, 10_000..until_ms]);
+            track.note(60 * SECOND, 60 * SECOND, Response::Refused("denied".to_owned()));
+            let result = TableTrial::judge("orders", &track, &terms()).result;
+            assert_eq!((result.outcome, result.is_met), (NotMeasured, is_met), "{until_ms}");
         }
     }
 
