@@ -8,7 +8,7 @@
 
 use crate::cluster::plan::Site;
 use crate::cluster::record::journal::Journal;
-use crate::cluster::record::unreplicated::{Exposure, Unreplicated};
+use crate::cluster::record::unreplicated::{Exposure, FUTURE_GENERATION, Unreplicated};
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
 use meridian_model::{AttributeValue, Item, KeyKind, KeySchema, item_of};
 use meridian_partition::record::{ParkedChange, Tombstone, decode_item_record};
@@ -218,7 +218,7 @@ impl Changes {
         seen.unreplicated.holds(site, Some(table), change.key.clone(), change.version);
         // A table keeps no tombstones while it has one replica, so a later replica has these deletes without their versions.
         if change.value.is_none() && !touches(batch, &layout::tombstone_key(table, &record.key)) {
-            let elsewhere = Site { generation: u32::MAX, ..site };
+            let elsewhere = Site { generation: FUTURE_GENERATION, ..site };
             seen.unreplicated.holds(elsewhere, Some(table), change.key.clone(), change.version);
         }
         if change.is_local && seen.bounded.contains(&table) {

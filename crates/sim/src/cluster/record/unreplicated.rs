@@ -5,6 +5,9 @@ use crate::cluster::plan::Site;
 use meridian_base::{PartitionId, TableId, Version};
 use std::collections::BTreeMap;
 
+/// The generation of the site that stands for every replica that a table may get later.
+pub const FUTURE_GENERATION: u32 = u32::MAX;
+
 /// The oldest and the newest unreplicated write of a partition, at one of its writes.
 #[derive(Debug)]
 pub struct Exposure {
@@ -38,7 +41,7 @@ impl Unreplicated {
     pub fn holds(&mut self, site: Site, table: Option<TableId>, key: String, version: Version) {
         let known = self.held.entry((table, key)).or_default().entry(site).or_default();
         *known = version.max(*known);
-        if site.generation != u32::MAX {
+        if site.generation != FUTURE_GENERATION {
             let newest = self.generations.entry(site.region).or_default();
             *newest = site.generation.max(*newest);
         }
@@ -55,6 +58,7 @@ impl Unreplicated {
     fn is_implied(&self, site: Site, table: TableId, key: &str, version: Version) -> bool {
         let is_replaced = |at: Site| self.generations.get(&at.region) > Some(&at.generation);
         self.dropped.get(&(site, table, key.to_owned())) >= Some(&version)
+            && self.generations.iter().any(|(region, newest)| *region != site.region && *newest > 0)
             && self.holders(table, key, Version::default()).all(|at| at == site || is_replaced(at))
     }
 
@@ -128,13 +132,15 @@ mod tests {
             record.wrote(own, table, &[PartitionId(1)], (key.to_owned(), at(ms)));
             record.take_exposures().pop().map(|exposure| exposure.span_ms())
         };
-        let mut record = Unreplicated::default();
-        record.holds(other(0), Some(table), "deleted".to_owned(), at(1));
-        write(&mut record, "deleted", 10);
-        write(&mut record, "deleted", 20);
-        record.drops(own, table, "deleted".to_owned());
-        assert_eq!(write(&mut record, "next", 100), Some(90));
-        record.holds(other(1), Some(table), "backfilled".to_owned(), at(1));
-        assert_eq!(write(&mut record, "last", 150), Some(50));
+        for held_elsewhere in ["deleted", "another"] {
+            let mut record = Unreplicated::default();
+            record.holds(other(0), Some(table), held_elsewhere.to_owned(), at(1));
+            write(&mut record, "deleted", 10);
+            write(&mut record, "deleted", 20);
+            record.drops(own, table, "deleted".to_owned());
+            assert_eq!(write(&mut record, "next", 100), Some(90));
+            record.holds(other(1), Some(table), "backfilled".to_owned(), at(1));
+            assert_eq!(write(&mut record, "last", 150), Some(50));
+        }
     }
 }
