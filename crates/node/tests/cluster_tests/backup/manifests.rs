@@ -123,7 +123,10 @@ async fn damage_names_its_backups_and_later_ones_avoid_it() {
         it.damage.as_ref().map_or(it.number == intact.0, |error| error.contains(segment.as_ref()))
     }));
 
-    let is_repaired = async || !node.table("t").unwrap().awaits_archive_repair();
+    // The catalog may not show the damage yet.
+    let table = node.table("t").unwrap().id;
+    let is_repaired =
+        async || !node.control.region_state().table_by_id(table).unwrap().awaits_archive_repair();
     eventually("the partition has a new base backup", is_repaired).await;
     let later = back_up(node, "later").await;
     assert!(record(node, later).is_manifest());
