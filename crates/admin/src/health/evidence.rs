@@ -6,7 +6,7 @@
 //!
 //! Tested by `problems.rs`.
 
-use crate::types::{ClusterStatus, GroupStatus, NodeStatus, Region};
+use crate::types::{ClusterStatus, GroupStatus, NodeStatus, Region, RegionState};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Default)]
@@ -30,6 +30,7 @@ impl Evidence {
             region: status.region.clone(),
             groups: status.groups.clone(),
             nodes: status.nodes.clone(),
+            regions: status.regions.clone(),
             ..ClusterStatus::default()
         });
     }
@@ -45,6 +46,12 @@ impl Evidence {
             view.groups.iter().any(|group| group.leader.is_none())
                 || view.nodes.iter().any(is_missing)
         })
+    }
+
+    pub(super) fn is_lost(&self, region: &str) -> bool {
+        let records = self.views.iter().flat_map(|view| &view.regions);
+        let newest = records.filter(|it| it.name == region).max_by_key(|it| it.epoch);
+        newest.is_some_and(|it| it.state == RegionState::Lost)
     }
 
     pub(super) fn has_responded(&self, node: u64) -> bool {

@@ -76,6 +76,10 @@ pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
             format!("node {witness} still reaches it, so check the route to its admin addresses"),
             "regions",
         ),
+        None if evidence.is_lost(region) => NextStep::admin(
+            "start the region's nodes, or replace them",
+            format!("region rebuild {region}"),
+        ),
         None => start_or_fail(region),
     };
     report.problem(Runbook::LostRegion, format!("no node of region {region} responds"), next);
@@ -354,6 +358,17 @@ mod tests {
             report.problems[0].next.to_string().starts_with("node 2 still reaches it"),
             "{report:?}"
         );
+    }
+
+    #[test]
+    fn a_silent_region_that_is_already_lost_needs_a_rebuild() {
+        for (state, command) in
+            [(RegionState::Active, "fail us"), (RegionState::Lost, "rebuild us")]
+        {
+            let mut report = Report::default();
+            silent_region("us", &Evidence::of([&with_regions(&[("us", state)])]), &mut report);
+            assert!(report.problems[0].next.to_string().ends_with(command), "{report:?}");
+        }
     }
 
     #[test]

@@ -97,8 +97,9 @@ pub(super) struct RegionPath {
 }
 
 impl RegionPath {
+    /// False while no node is healthy.
     pub(super) fn is_slow(&self) -> bool {
-        self.slowness.is_slow
+        self.round_trip.is_some() && self.slowness.is_slow
     }
 
     /// Judges the `healthy` nodes of a region that has `nodes` in all. Returns the positions of those to eject.
@@ -203,6 +204,8 @@ mod tests {
         assert!(!region.path.is_slow());
         assert_eq!(region.run(5, [300, 300, 300]), NONE);
         assert!(region.path.is_slow());
+        region.path.judge(&mut [], 3, Duration::ZERO);
+        assert!(!region.path.is_slow(), "the region is down");
         region.run(700, [300, 300, 300]);
         assert!(!region.path.is_slow(), "it has become the usual round trip");
     }
