@@ -245,7 +245,7 @@ impl Drill {
         self.progress.step("rebuilding the region with new nodes");
         let rebuilt = steps::start_new_nodes(cluster, file, lost).await?;
         let nodes_started = clock.now();
-        steps::rebuild(cluster, file, lost, self.args.recovery_timeout).await?;
+        steps::rebuild(file, lost, self.args.recovery_timeout).await?;
         let complete = clock.now();
 
         self.progress.step("waiting for the router to return");

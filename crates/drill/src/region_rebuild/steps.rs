@@ -65,21 +65,13 @@ pub(super) async fn start_new_nodes(
     Ok(current)
 }
 
-/// Runs `admin region rebuild`, which returns when the region is complete. Like an operator, it uses the cluster file
-/// from before the loss, and repeats the command if a new node had not contacted the cluster yet.
-pub(super) async fn rebuild(
-    before: &Cluster,
-    file: &Path,
-    lost: &Region,
-    timeout: Duration,
-) -> anyhow::Result<()> {
-    let file = file.with_file_name("cluster-before-the-loss.json");
-    std::fs::write(&file, serde_json::to_vec(before)?)
-        .with_context(|| format!("cannot write {}", file.display()))?;
+/// Runs `admin region rebuild`, which returns when the region is complete. Like an operator, it repeats the command
+/// if a new node had not contacted the cluster yet.
+pub(super) async fn rebuild(file: &Path, lost: &Region, timeout: Duration) -> anyhow::Result<()> {
     let limit = format!("--timeout={}ms", timeout.as_millis());
     let words = ["admin", "region", "rebuild", lost.name.as_str(), limit.as_str()];
     let attempt = async || {
-        let response = process::own_command(&file, &words).await?;
+        let response = process::own_command(file, &words).await?;
         let (joined, wanted) = (list(&response, "nodes").len(), lost.nodes.len());
         ensure!(joined == wanted, "only {joined} of {wanted} new nodes have joined");
         Ok(())

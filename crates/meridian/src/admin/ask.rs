@@ -277,15 +277,26 @@ impl Cluster {
         futures_util::future::join_all(asked).await
     }
 
+    /// Whether a node responds but belongs to no cluster, like the replacement of a lost node at the same address.
+    async fn is_empty(&self, node: &str) -> bool {
+        let response = self.client(node, MEMBERS_TIMEOUT).send(&calls::regions()).await;
+        response.is_ok_and(|it| it.regions.is_empty())
+    }
+
+    /// The response of an empty node counts only if no member responds.
     async fn any<R: Body>(
         &self,
         nodes: &[String],
         call: &Call<R>,
         time: Duration,
     ) -> anyhow::Result<R> {
-        let mut failure = None;
+        let (mut failure, mut fallback) = (None, None);
         for node in nodes {
-            match self.client(node, time).send(call).await {
+            let client = self.client(node, time);
+            let is_empty = async { nodes.len() > 1 && self.is_empty(node).await };
+            let (response, is_empty) = tokio::join!(client.send(call), is_empty);
+            match response {
+                response if is_empty => fallback = fallback.or(Some(response)),
                 Ok(answer) => return Ok(answer),
                 Err(error @ CallError::Refused { status: 400 | 403 | 404, .. }) => {
                     return Err(error.into());
@@ -293,7 +304,7 @@ impl Cluster {
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.map_or_else(|| anyhow::anyhow!("the region has no nodes"), Into::into))
+        Ok(fallback.or(failure.map(Err)).context("the region has no nodes")??)
     }
 
     /// Has something done by a node, outside `region` where there is a choice.
@@ -330,6 +341,9 @@ impl Cluster {
         for (region, nodes) in self.regions.iter().filter(|(name, _)| name != but) {
             let mut best: Option<Fill> = None;
             for node in nodes {
+                if self.is_empty(node).await {
+                    continue;
+                }
                 match self.client(node, self.time).send(call).await {
                     Ok(answer) => best = Some(answer),
                     Err(error @ CallError::Unreachable { .. }) => failure = Some(error),
@@ -359,15 +373,20 @@ impl Cluster {
         self.change_by(nodes, call, is_unknown).await
     }
 
-    /// Asks one node after the other, as long as none got the request or what it answers lets another try.
+    /// Tries the nodes in turn while they are unreachable or `lets_others` accepts their error. An empty node gets the
+    /// request only if no member is reachable.
     async fn change_by<R: Body>(
         &self,
         nodes: impl Iterator<Item = &String>,
         call: &Call<R>,
         lets_others: impl Fn(&CallError) -> bool,
     ) -> anyhow::Result<R> {
-        let mut failure = None;
+        let (mut failure, mut empty) = (None, None);
         for node in nodes {
+            if self.is_empty(node).await {
+                empty.get_or_insert(node);
+                continue;
+            }
             match self.client(node, self.time).send(call).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if lets_others(&error) => failure = Some(error),
@@ -377,6 +396,9 @@ impl Cluster {
                 }
                 Err(error) => return Err(error.into()),
             }
+        }
+        if let Some(node) = empty.filter(|_| !failure.as_ref().is_some_and(&lets_others)) {
+            return Ok(self.client(node, self.time).send(call).await?);
         }
         Err(failure.map_or_else(|| anyhow::anyhow!("the cluster has no nodes"), Into::into))
     }
