@@ -19,6 +19,7 @@ use meridian_control::table_selector::TableSelector;
 
 use crate::cluster::admin::{self, Admin};
 use crate::faults::inject::Injection;
+use crate::faults::plan::evacuation_obstacle;
 use crate::report::Ending;
 use crate::safety::operator::Operator;
 use crate::safety::session::{Halt, Session};
@@ -85,6 +86,12 @@ impl Impact {
 
     /// Skips the drill unless the cluster is ready for it, and every table that it would take down is allowed.
     pub async fn admit(&self, stage: &Stage) -> anyhow::Result<()> {
+        for region in &self.evacuated {
+            // The readiness reports a region that does not respond.
+            if let Ok(Some(obstacle)) = evacuation_obstacle(stage, region).await {
+                return Err(Halt(Ending::Skipped(obstacle)).into());
+            }
+        }
         let objection = match meridian_admin::readiness::gather(&stage.cluster()?).await {
             Ok(readiness) => self.objection(&readiness, &stage.common.schedule.allow_unavailable),
             Err(error) => Some(format!("the readiness of the cluster is unknown: {error:#}")),

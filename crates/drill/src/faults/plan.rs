@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use crate::cluster::admin;
 use crate::faults::inject::Injection;
@@ -43,7 +43,11 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
                 if *operation != Operation::Failback {
                     unavailable.insert(region.clone());
                 }
-                check_evacuation(stage, &region, *operation).await?;
+                if *operation == Operation::Evacuate
+                    && let Some(obstacle) = evacuation_obstacle(stage, &region).await?
+                {
+                    bail!(obstacle);
+                }
                 format!("{operation} of {region}")
             }
             Action::Route(routing) => {
@@ -125,21 +129,17 @@ async fn injections<'a>(
 }
 
 /// The cluster refuses to evacuate a region with a table that cannot move. A chaos run goes on after a refusal.
-async fn check_evacuation(stage: &Stage, region: &str, operation: Operation) -> anyhow::Result<()> {
-    if operation == Operation::Evacuate && stage.scenario.chaos.is_none() {
-        let tables = admin::tables(&stage.cluster()?, region).await?;
-        let stuck: Vec<String> = tables
-            .into_iter()
-            .filter(|(_, others)| others.is_empty())
-            .map(|(name, _)| name)
-            .collect();
-        ensure!(
-            stuck.is_empty(),
-            "{region} cannot be evacuated until these tables have a replica in another region: {}",
-            named(&stuck)
-        );
+pub async fn evacuation_obstacle(stage: &Stage, region: &str) -> anyhow::Result<Option<String>> {
+    if stage.scenario.chaos.is_some() {
+        return Ok(None);
     }
-    Ok(())
+    let tables = admin::tables(&stage.cluster()?, region).await?.into_iter();
+    let regional =
+        Vec::from_iter(tables.filter(|(_, others)| others.is_empty()).map(|(name, _)| name));
+    Ok((!regional.is_empty()).then(|| {
+        let named = named(&regional);
+        format!("{region} cannot be evacuated until these tables have a replica in another region: {named}")
+    }))
 }
 
 /// The tables of a region that clients may not find in the region that they move to.
