@@ -291,8 +291,10 @@ async fn table_names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
         loop {
             let answer = match ask(&region.endpoints, Operation::ListTables, &body).await? {
                 Outcome::Ok(answer) => answer,
-                other => {
-                    anyhow::bail!("region {} does not list its tables: {other:?}", region.name)
+                Outcome::NotSent(error)
+                | Outcome::Unknown(error)
+                | Outcome::Failed { code: error, .. } => {
+                    anyhow::bail!("region {} does not list its tables: {error}", region.name)
                 }
             };
             let listed = answer["TableNames"].as_array().into_iter().flatten();

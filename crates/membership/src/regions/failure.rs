@@ -47,8 +47,8 @@ impl RegionOperations {
         };
         if !force && self.region_answers(region) {
             return Err(AdminError::Refused(format!(
-                "{region} answers: if it takes writes, leave it without a lost one by `region evacuate \
-                 {region}`; if it does not, mark it Lost with --force"
+                "{region} answers: if it accepts writes, run `region evacuate {region}`, which loses \
+                 none; otherwise mark it Lost with --force"
             )));
         }
         let expected = override_epoch.unwrap_or(known.epoch);

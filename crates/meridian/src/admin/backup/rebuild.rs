@@ -245,7 +245,7 @@ fn only_backups(
         let all: Vec<String> = of.iter().map(|(_, number)| number.to_string()).collect();
         let why = format!(
             "only backup {} of it: `admin restore {newest} {name} --backup --all-settings \
-             --from-cluster {} --from-region {}`",
+             --from-cluster {} --from-region {} --in REGION`",
             all.join(", "),
             args.from_cluster,
             args.from_region

@@ -104,7 +104,9 @@ async fn step_by_step(
 }
 
 fn not_deleted(table: &str) -> String {
-    format!("the scratch table still exists; `meridian admin table drop {table}` deletes it")
+    format!(
+        "the scratch table still exists; `meridian admin table drop {table} --in REGION` deletes it"
+    )
 }
 
 async fn compare(

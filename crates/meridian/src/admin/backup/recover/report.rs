@@ -32,7 +32,7 @@ pub(super) fn time(ms: u64) -> String {
 /// The command that restores one copy on its own.
 pub(super) fn restore_command(copy: &Archived, vault: &str) -> String {
     format!(
-        "meridian admin restore {} NAME --backup --all-settings --vault {vault} --from-cluster {} --from-region {}",
+        "meridian admin restore {} NAME --backup --all-settings --vault {vault} --from-cluster {} --from-region {} --in REGION",
         copy.number, copy.cluster, copy.region
     )
 }
