@@ -194,14 +194,14 @@ groups:
           severity: warning
         annotations:
           summary: 'A sync of the Raft log of {{ $labels.instance }} takes {{ $value | humanizeDuration }}; elections begin at 300 ms'
-          runbook: docs/operations/disk-full.md
+          runbook: docs/operations/degraded.md
       - alert: MeridianAuditLogIncomplete
         expr: increase(meridian_audit_lines_dropped_total[5m]) > 0
         labels:
           severity: warning
         annotations:
           summary: '{{ $value }} lines are missing in the audit log of {{ $labels.instance }}'
-          runbook: docs/operations/disk-full.md
+          runbook: docs/reference/security.md
       - alert: MeridianCertificateExpires
         expr: meridian_tls_certificate_days_left < 21
         labels:
@@ -296,7 +296,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The object store has lost or damaged objects that it had acknowledged'
-          runbook: docs/operations/damaged-data.md
+          runbook: docs/operations/backups.md
       - alert: MeridianRestoreNeedsObject
         expr: increase(meridian_restore_failures_total{cause="archive"}[5m]) > 0
         for: 1m

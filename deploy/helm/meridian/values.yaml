@@ -121,7 +121,8 @@ drill:
   scenario: ""
   # More options of `meridian drill`, such as --rto-max=5s or --allow-unavailable=scratch-*.
   options: []
-  # An existing Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, of a key that may use the tables drill-*.
+  # An existing Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, of a key that may use the tables drill-* and
+  # describe all others.
   keySecretName: ""
   resources:
     requests:
