@@ -12,9 +12,10 @@ from support.meridian import free_ports
 
 STALE = {"region": "new", "tables": [], "problem": "node 1 cannot reach a quorum"}
 FILLED = {"region": "new", "tables": [{"name": "music", "replica": "Active", "problem": None}]}
+EAST = {"name": "east", "state": "Active", "epoch": 1, "since_ms": 0, "silent_to": []}
 OTHER_RESPONSES = {
     "/admin/region/new/add": {"region": "new", "state": "Active", "nodes": [9]},
-    "/admin/regions": {"own": "east", "votes_settled": True, "regions": []},
+    "/admin/regions": {"own": "east", "votes_settled": True, "regions": [EAST]},
 }
 
 

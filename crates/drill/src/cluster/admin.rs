@@ -259,10 +259,14 @@ pub fn all_accepted(responses: Responses) -> anyhow::Result<()> {
         .try_for_each(|(node, response)| response.map(drop).with_context(|| format!("node {node}")))
 }
 
-/// The status from whichever node responds first.
-pub async fn any_status(cluster: &Cluster) -> anyhow::Result<StatusView> {
-    let status = |node| Box::pin(async move { Admin::of_node(cluster, node)?.status().await });
-    Ok(select_ok(cluster.nodes().map(|(_, node)| status(node.id))).await?.0)
+/// The id from whichever member responds first.
+pub async fn cluster_id(cluster: &Cluster) -> Option<String> {
+    let ask = |node| {
+        Box::pin(async move {
+            Admin::of_node(cluster, node)?.status().await?.cluster_id.context("it is no member")
+        })
+    };
+    select_ok(cluster.nodes().map(|(_, node)| ask(node.id))).await.ok().map(|(id, _)| id)
 }
 
 /// A ready node of another region, preferring those that come first in the cluster file.

@@ -28,7 +28,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
 /// The journals of killed drills of this cluster, and errors for the journals that cannot be read.
 async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {
-    let id = admin::any_status(cluster).await.ok().and_then(|status| status.cluster_id);
+    let id = admin::cluster_id(cluster).await;
     let (mut journals, mut errors) = (Vec::new(), Vec::new());
     for journal in Journal::abandoned(directory) {
         match journal {

@@ -180,7 +180,7 @@ async fn new_operator(
             warn(report, progress, warning);
         }
     }
-    let cluster_id = admin::any_status(&cluster).await.ok().and_then(|status| status.cluster_id);
+    let cluster_id = admin::cluster_id(&cluster).await;
     let changes = Changes { cluster_id, router: cluster.router, ..Changes::default() };
     let journal = Journal::create(directory.as_deref(), name, changes)?;
     Ok(Operator::new(access, journal, output.to_owned()))

@@ -259,7 +259,10 @@ impl Cluster {
     }
 
     pub(super) async fn regions(&self, query: &RegionsQuery) -> anyhow::Result<Regions> {
-        Ok(merged_regions(self.everywhere(&calls::list_regions(query)).await?))
+        let mut responses = self.everywhere(&calls::list_regions(query)).await?;
+        // The first response decides most fields, so it must be a member's.
+        responses.sort_by_key(|response| response.regions.is_empty());
+        Ok(merged_regions(responses))
     }
 
     /// Asks one node of each region, concurrently. Without a cluster file the regions are unknown, so every endpoint
@@ -279,8 +282,17 @@ impl Cluster {
 
     /// Whether a node responds but belongs to no cluster, like the replacement of a lost node at the same address.
     async fn is_empty(&self, node: &str) -> bool {
-        let response = self.client(node, MEMBERS_TIMEOUT).send(&calls::regions()).await;
-        response.is_ok_and(|it| it.regions.is_empty())
+        let client = self.client(node, MEMBERS_TIMEOUT);
+        match client.send(&calls::regions()).await {
+            // An empty node does not know the cluster's access keys.
+            Err(CallError::Refused { status: 403 | 503, .. }) if self.uses_access_key() => {
+                matches!(
+                    client.get("/health/ready").await,
+                    Err(CallError::Refused { status: 503, .. })
+                )
+            }
+            response => response.is_ok_and(|it| it.regions.is_empty()),
+        }
     }
 
     /// The response of an empty node counts only if no member responds.
@@ -361,6 +373,12 @@ impl Cluster {
         }
         match failure {
             Some(error) if answers.is_empty() => Err(error.into()),
+            None if answers.is_empty() && !unreachable.is_empty() => {
+                bail!(
+                    "no node of {} belongs to a cluster; check the cluster file",
+                    unreachable.join(", ")
+                )
+            }
             _ => Ok((answers, unreachable)),
         }
     }

@@ -25,6 +25,10 @@ use std::ops::RangeInclusive;
 const DURATION_MS: RangeInclusive<u64> = 1_000..=3_600_000;
 
 pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminError> {
+    // Otherwise a drill would take this node's feature level for the cluster's, and run without a lease.
+    if node.control.global_state().cluster().is_none() {
+        return Err(AdminError::Unavailable("this node has not joined a cluster yet".to_owned()));
+    }
     let is_granted = match call {
         DrillCall::Runs(query) => {
             node.replication.confirm_global().await;
