@@ -1,21 +1,19 @@
 """`admin archive recover` and its drill."""
 
 import contextlib
-import http.server
 import json
 import shutil
 import subprocess
-import threading
 
 import pytest
 
+from support.consumer import ARN, consumer
 from support.meridian import Failed, call, create_table, get, insist, put, until
 from support.region import Region
 from support.servers import REGIONS, all_items
 
 RECOVER = ("archive", "recover", "--vault", "far")
 STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
-ARN = "arn:aws:kinesis:us-east-1:123456789012:stream/orders"
 PLAN = """name = "leap"
 tables = ["*"]
 schedules = ["0 0 29 2 *"]
@@ -23,38 +21,6 @@ region = "s"
 vault = "far"
 retention.last = 3
 """
-
-
-class Consumer(http.server.BaseHTTPRequestHandler):
-    """The handler of a trigger at /hook, and Kinesis at every other path."""
-
-    def log_message(self, *_):
-        pass
-
-    def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        self.server.calls.append(self.headers.get("x-amz-target", "hook").split(".")[-1])
-        response = {
-            "StreamDescription": {"StreamARN": ARN, "StreamStatus": "ACTIVE"},
-            "Records": [{"SequenceNumber": "1"} for _ in request.get("Records", [])],
-        }
-        body = json.dumps(response).encode()
-        self.send_response(200)
-        self.send_header("content-length", len(body))
-        self.end_headers()
-        self.wfile.write(body)
-
-
-def consumer(held):
-    """Returns the list of its calls, and the settings of the nodes."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Consumer)
-    server.calls, url = [], f"http://127.0.0.1:{server.server_port}"
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    held.callback(server.shutdown)
-    settings = f"""destinations.hook.url = "{url}/hook"
-destinations.kinesis = {{ kind = "kinesis", url = "{url}", region = "us-east-1", streams = ["{ARN}"] }}
-"""
-    return server.calls, settings
 
 
 def archive(folder, name):
@@ -244,7 +210,7 @@ def test_a_cluster_is_recovered_from_a_locked_vault_without_touching_production(
         succeed(new, "table", "move", "orders", "--to", "s")
         assert recover(new, "--choose", "users=t") == result
         assert new.admin("table", "routes")["table_routes"][0]["write_region"] == "s"
-        assert calls == [] and store.names("vault") == stored and not store.denied
+        assert not calls and store.names("vault") == stored and not store.denied
 
         resumed = recover(new, "--resume")
         running = dict.fromkeys(("billing", ARN, "leap"), "running")
