@@ -91,14 +91,13 @@ impl Policy {
 }
 
 /// Whether the halves of a partition must split again before their table becomes strong, after which they cannot.
+/// This applies to every table, because its conversion can begin before the split is committed.
 pub(super) fn is_intermediate(
     node: &NodeContext,
     state: &RegionState,
     record: &PartitionRecord,
 ) -> bool {
-    node.feature_level().allows(Feature::ResizedConversions)
-        && state.table_by_id(record.table).is_some_and(|table| table.strong().is_some())
-        && is_too_wide(node, state, record, 2)
+    node.feature_level().allows(Feature::ResizedConversions) && is_too_wide(node, state, record, 2)
 }
 
 /// Whether the table has fewer partitions than its stated throughput needs, and each of so many equal parts of this
