@@ -8,7 +8,6 @@
 //!
 //! - Every message stands alone. A lost message has the effect of a lost heartbeat.
 //! - Slowness alone causes no messages. A node that is short of processor time would otherwise create more work.
-//! - A node whose own rounds are late postpones its campaigns, because its leaders' heartbeats wait in the same queues.
 //! - A member that declines receives heartbeats of the group itself. Unless the group needs that member for a quorum,
 //!   only [`FALLBACKS_MAX`] groups send them in each round.
 //! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
@@ -49,11 +48,6 @@ const COMMIT_DELAY_ROUND_TRIPS: u32 = 8;
 const COMMIT_DELAY_MAX: Duration = Duration::from_secs(2);
 /// A response that is too late for a read lease still shows that its sender follows.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A round that is at most this late postpones no campaign.
-const LATENESS_TOLERATED: Duration = Duration::from_millis(50);
-/// A heartbeat waits for the processor several times between the leader's timer and the follower.
-const LATENESS_FACTOR: u32 = 8;
-const ELECTION_GRACE_MAX: Duration = Duration::from_secs(4);
 /// How long requests to confirm leadership are collected.
 const BATCHING_DELAY: Duration = Duration::from_millis(5);
 
@@ -80,8 +74,6 @@ pub struct Heartbeats {
     timing: Timing,
     uses_leases: UsesLeases,
     latency: Arc<PeakLatency>,
-    /// Added to the election timeout of every follower.
-    election_grace: PeakLatency,
     state: Mutex<State>,
 }
 
@@ -138,8 +130,8 @@ impl Heartbeats {
         timing: Timing,
         uses_leases: UsesLeases,
     ) -> Arc<Heartbeats> {
-        let (latency, election_grace, state) = Default::default();
-        Arc::new(Heartbeats { network, timing, uses_leases, latency, election_grace, state })
+        let (latency, state) = Default::default();
+        Arc::new(Heartbeats { network, timing, uses_leases, latency, state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -181,7 +173,6 @@ impl Heartbeats {
         let mut next = rt::next_tick(interval, Duration::ZERO);
         loop {
             rt::sleep_until(next).await;
-            self.record_lateness(next.elapsed());
             let Some(participants) = self.running_participants() else { return };
             next = rt::next_tick(interval, Duration::ZERO);
             let round = Round { now: rt::now(), next, commit_delay: self.commit_delay() };
@@ -192,11 +183,6 @@ impl Heartbeats {
                 rt::spawn(Arc::clone(&self).send_round(listed));
             }
         }
-    }
-
-    fn record_lateness(&self, lateness: Duration) {
-        let grace = LATENESS_FACTOR * lateness.saturating_sub(LATENESS_TOLERATED);
-        self.election_grace.record(grace.min(ELECTION_GRACE_MAX));
     }
 
     /// A commit is named at least one round late, because the next entries usually carry it for free. The more the node

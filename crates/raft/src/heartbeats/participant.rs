@@ -94,6 +94,12 @@ struct Following {
     lacks_since: Option<rt::Instant>,
 }
 
+impl Following {
+    fn election_at(&self) -> rt::Instant {
+        self.heard_at + self.lease + self.election_timeout
+    }
+}
+
 impl Participant {
     pub(crate) fn new(replica: ReplicaParts) -> Arc<Participant> {
         let (metrics, server_metrics) = (replica.raft.metrics(), replica.raft.server_metrics());
@@ -307,15 +313,9 @@ impl Participant {
         }
     }
 
-    fn election_at(&self, following: &Following) -> rt::Instant {
-        let heartbeats = self.heartbeats.get().and_then(Weak::upgrade);
-        let grace = heartbeats.map_or(Duration::ZERO, |it| it.election_grace.get());
-        following.heard_at + following.lease + following.election_timeout + grace
-    }
-
     /// Sets a timer if the leader's silence calls for an election before `next_check`.
     fn schedule_election(self: &Arc<Self>, state: &State, next_check: rt::Instant) {
-        let at = state.following.as_ref().map(|following| self.election_at(following));
+        let at = state.following.as_ref().map(Following::election_at);
         if let Some(at) = at.filter(|at| *at < next_check) {
             let participant = Arc::clone(self);
             rt::spawn(async move {
@@ -331,7 +331,7 @@ impl Participant {
     /// Returns to openraft's timer if the leader is still silent. True if this replica must campaign.
     fn end_following(&self) -> bool {
         let mut state = self.state();
-        let ended = state.following.take_if(|following| self.election_at(following) <= rt::now());
+        let ended = state.following.take_if(|following| following.election_at() <= rt::now());
         self.adjust_timer(&state);
         ended.is_some_and(|following| following.vote == self.vote())
             && self.replica.election_guard.allows_elections()

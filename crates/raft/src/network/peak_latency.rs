@@ -1,6 +1,6 @@
-//! The recent peak of a delay in a node's batched heartbeats: their round trip, or the lateness of their timer.
+//! How long a node's peers have lately taken to answer its batched heartbeats.
 //!
-//! Both include the wait for a processor, so the groups of an overloaded node can adapt together, before
+//! That includes the wait for a processor at both ends, so the groups of an overloaded node can adapt together, before
 //! each has had timeouts of its own.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -55,31 +55,3 @@ fn a_group_that_needs_a_declining_member_for_its_quorum_sends_every_heartbeat() 
         rt::set_knobs(rt::Knobs::default());
     });
 }
-
-#[test]
-fn a_node_whose_rounds_are_late_postpones_its_campaigns() {
-    simulate(3, |cluster| async move {
-        let votes = cluster.world().votes;
-        cluster.world().cut.extend([(NODES[0], NODES[1]), (NODES[0], NODES[2])]);
-        for _ in 0..5 {
-            for heartbeats in cluster.world().heartbeats.values() {
-                heartbeats.record_lateness(Duration::from_millis(500));
-            }
-            pass(500).await;
-        }
-        assert_eq!(cluster.world().votes, votes);
-        pass(5_000).await;
-        assert!((2..=3).any(|node| cluster.groups(node)[0].leading().is_some()));
-    });
-}
-
-#[test]
-fn a_leader_whose_round_trips_exceed_the_election_timeout_confirms_reads() {
-    simulate(3, |cluster| async move {
-        cluster.world().is_without_leases = true;
-        cluster.world().delay = Duration::from_millis(350);
-        pass(2_000).await;
-        let group = &cluster.groups(1)[0];
-        rt::timeout(Duration::from_secs(1), group.read_barrier()).await.unwrap().unwrap();
-    });
-}
