@@ -34,6 +34,7 @@ pub struct Cluster {
 
 /// The only node of a region of its own, with its data in memory.
 pub fn options(id: u64, peer: String) -> NodeOptions {
+    enable_log();
     let options = Options {
         node: NodeId(id),
         region: format!("region-{id}"),
@@ -368,4 +369,15 @@ pub fn suspend_planner(node: &Node, is_suspended: bool) {
     for task in ["planner", "global planner", "table operations", "restore jobs"] {
         node.tasks.set_suspended(task, is_suspended);
     }
+}
+
+/// Shows the nodes' warnings in the output of a test that fails. `RUST_LOG` selects other messages.
+fn enable_log() {
+    let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "meridian=warn".to_owned());
+    // It fails if another test was first.
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(false)
+        .with_test_writer()
+        .try_init();
 }
