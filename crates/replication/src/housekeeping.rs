@@ -122,14 +122,23 @@ impl Cleaner {
         let told: BTreeSet<u16> = marks.received.keys().map(|(region, _)| region.number).collect();
         // A region that has left the table cannot end its job any more.
         let abandoned = || {
-            let (own, members) = (self.hosted.spec.region.number, heard());
+            let (spec, global) = (&self.hosted.spec, self.node.control.global_state());
+            let has_replica = |number: u16| {
+                let strong = || {
+                    global.strong_tables().map(|(_, it, _)| it).find(|it| it.table == spec.table)
+                };
+                let known = global
+                    .table_by_id(spec.table)
+                    .or_else(strong)
+                    .zip(global.region_numbered(number));
+                number == spec.region.number
+                    || known.is_some_and(|(table, (name, _))| table.replicas.contains_key(name))
+            };
             let fences =
                 marks.job_fences.iter().map(|(&region, &number)| JobToken { region, number });
-            Vec::from_iter(fences.filter(|it| {
-                it.needs_tombstones()
-                    && it.region.number != own
-                    && !members.contains(&it.region.number)
-            }))
+            Vec::from_iter(
+                fences.filter(|it| it.needs_tombstones() && !has_replica(it.region.number)),
+            )
         };
         if read.is_subset(&wanted())
             && told.is_subset(&heard())

@@ -222,10 +222,11 @@ async fn a_strong_table_is_rewound_from_any_replica() {
     enable_recovery(second).await;
     write(first, "a=1 b=1 d=1").await;
     let to_ms = moment(first).await;
-    write(first, "a=bad b= c=bad d=bad").await;
-    let request = between(to_ms, moment(first).await);
+    write(first, "a=bad b= c=bad d=bad e=bad f=bad g=bad").await;
+    // It outlasts a round of garbage collection, in which the leader's region must not fence it.
+    let request = RewindRequest { items_per_s_max: Some(1), ..between(to_ms, moment(first).await) };
     write(cluster.node(3), "d=later").await;
-    assert_eq!(counted(rewind(second, &request).await.counts), [1, 1, 1, 1]);
+    assert_eq!(counted(rewind(second, &request).await.counts), [1, 1, 4, 1]);
     all_hold(&cluster, "a=1 b=1 d=later").await;
     cluster.stop().await;
 }
