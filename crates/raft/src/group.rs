@@ -289,7 +289,9 @@ impl Group {
             return Box::pin(self.confirm_leadership()).await;
         }
         let _read = self.participant.local_acks().begin_read();
-        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+        let read_index = openraft::LinearizerOption::from(ReadPolicy::ReadIndex)
+            .with_wait_timeout(self.participant.leader_lease());
+        match self.raft.ensure_linearizable(read_index).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(error)) => {
                 let hint = match error {

@@ -8,6 +8,7 @@
 //!
 //! - Every message stands alone. A lost message has the effect of a lost heartbeat.
 //! - Slowness alone causes no messages. A node that is short of processor time would otherwise create more work.
+//!   Timeouts therefore [scale](PeakLatency::scale) with the round trip of the batches. Read leases do not.
 //! - A member that declines receives heartbeats of the group itself. Unless the group needs that member for a quorum,
 //!   only [`FALLBACKS_MAX`] groups send them in each round.
 //! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
@@ -124,13 +125,14 @@ impl Listed {
 }
 
 impl Heartbeats {
-    /// All groups that are added must have this timing.
+    /// All groups that are added must have this timing. The round trips are recorded in `latency`.
     pub fn new(
         network: Arc<dyn HeartbeatNetwork>,
         timing: Timing,
+        latency: Arc<PeakLatency>,
         uses_leases: UsesLeases,
     ) -> Arc<Heartbeats> {
-        let (latency, state) = Default::default();
+        let state = Mutex::default();
         Arc::new(Heartbeats { network, timing, uses_leases, latency, state })
     }
 
@@ -179,6 +181,7 @@ impl Heartbeats {
             let list = |one: Arc<Participant>| Some(Listed::new(one.check(round)?, one, None));
             let listed: Vec<Listed> = participants.into_iter().filter_map(list).collect();
             fall_back(&listed);
+            self.latency.decay(!listed.is_empty());
             if !listed.is_empty() {
                 rt::spawn(Arc::clone(&self).send_round(listed));
             }
@@ -253,16 +256,18 @@ impl Heartbeats {
     }
 
     async fn call(&self, to: NodeId, batch: Bytes, beats: usize) -> Vec<Reply> {
-        let (began, call) = (rt::now(), self.network.send(to, batch, RESPONSE_TIMEOUT));
-        let Ok(Ok(response)) = rt::timeout(RESPONSE_TIMEOUT, call).await else {
+        let timeout =
+            self.latency.scale(RESPONSE_TIMEOUT / 2, |peer| peer == to).max(RESPONSE_TIMEOUT);
+        let (began, call) = (rt::now(), self.network.send(to, batch, timeout));
+        let Ok(Ok(response)) = rt::timeout(timeout, call).await else {
             return vec![Reply::Unreachable; beats];
         };
         // After a pause of this process, the response is read before the timeout is noticed.
         let took = began.elapsed();
-        if took > RESPONSE_TIMEOUT {
+        if took > timeout {
             return vec![Reply::Unreachable; beats];
         }
-        self.latency.record(took);
+        self.latency.record(to, took);
         let reply = |is_confirmed| if is_confirmed { Reply::Confirmed } else { Reply::Declined };
         match response.map(|response| message::decode_confirmations(&response, beats)) {
             Some(Ok(confirmations)) => confirmations.into_iter().map(reply).collect(),

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Heartbeats and votes time out within an election timeout, so a hung peer does not cause an election.
+//! - Heartbeats and votes time out within an election timeout, so a hung peer does not cause an election. Every
+//!   timeout grows with the node's round trips, so an overloaded node does not discard responses and ask again.
 //! - Appending entries may take as long as it needs. A slow link or disk delays entries but never
 //!   stops them.
 //!
@@ -21,7 +22,7 @@ pub(crate) use campaign_delay::CampaignDelay;
 pub(crate) use commit_notice::CommitNotices;
 pub use commit_notice::Deferral;
 pub(crate) use local_acks::LocalAcks;
-pub(crate) use peak_latency::PeakLatency;
+pub use peak_latency::PeakLatency;
 
 use crate::Timing;
 use crate::codec::{
@@ -62,7 +63,7 @@ const HOLD_AFTER: Duration = Duration::from_secs(30);
 /// exceed the interval could confirm no read and would lose its lease. Round trips this long impair the region anyway.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(Timing::REGIONAL.election_ms_min);
 
-/// The timeout of entries grows by this many of the node's round trips.
+/// A timeout grows by this many of the node's round trips.
 const ROUND_TRIPS_ALLOWED: u32 = 4;
 
 /// A future of this seam.
@@ -243,7 +244,11 @@ impl SentRange {
 
 impl Link {
     async fn ask(&self, request: Request, timeout: Duration) -> Result<Response, RPCError<Config>> {
-        self.send(Bytes::from(encode_request(&request)), timeout).await
+        self.send(Bytes::from(encode_request(&request)), timeout + self.allowance()).await
+    }
+
+    fn allowance(&self) -> Duration {
+        self.latency.get().map_or(Duration::ZERO, |it| ROUND_TRIPS_ALLOWED * it.get())
     }
 
     /// Requests a vote or a pre-vote, unless this replica is below its floor or bound by a promise.
@@ -294,8 +299,7 @@ impl RaftNetworkV2<Config> for Link {
         let answer = if let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index) {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
             let (bytes, began) = (message.len(), rt::now());
-            let round_trip = self.latency.get().map_or(Duration::ZERO, |it| it.get());
-            let timeout = self.adaptive_timeout.timeout(bytes) + ROUND_TRIPS_ALLOWED * round_trip;
+            let timeout = self.adaptive_timeout.timeout(bytes) + self.allowance();
             let answer = self.response_waker.wait(last, pin!(self.send(message, timeout))).await;
             self.adaptive_timeout.learn(bytes, began.elapsed(), answer.is_ok());
             answer

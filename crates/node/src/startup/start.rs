@@ -198,7 +198,12 @@ impl Node {
             liveness_round: Default::default(),
             request_rates: Default::default(),
             performance: Arc::default(),
-            heartbeats: Heartbeats::new(network.clone(), Timing::REGIONAL, Box::new(uses_leases)),
+            heartbeats: Heartbeats::new(
+                network.clone(),
+                Timing::REGIONAL,
+                Arc::clone(&hosting.latency),
+                Box::new(uses_leases),
+            ),
             network,
             hosting,
             peers,

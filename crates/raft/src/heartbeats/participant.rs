@@ -7,6 +7,7 @@
 //! - A replica that may have voted in a later term neither sends nor confirms heartbeats of an earlier one.
 //! - A leader whose openraft task does not respond within a heartbeat interval is not listed, so a group that hangs
 //!   loses its followers.
+//! - These durations scale with the voters' latency. While that is excessive, openraft's fixed timer starts no election.
 //! - A follower commits the entry that a heartbeat names only if its log has that entry, with the leader's term.
 //!
 //! Tested by `tests.rs`.
@@ -78,8 +79,8 @@ pub(crate) struct Participant {
 struct State {
     /// The applied log index at the last check, if the group was busy.
     busy_at: Option<u64>,
-    /// Whether openraft has yet to finish a request of [`Participant::call`].
-    is_calling: bool,
+    /// When the unfinished request of [`Participant::call`] began.
+    calling_since: Option<rt::Instant>,
     following: Option<Following>,
     leading: Option<Leading>,
 }
@@ -87,6 +88,8 @@ struct State {
 struct Following {
     vote: Vote,
     heard_at: rt::Instant,
+    /// False if no batch has named the vote, and this only replaces openraft's election timer.
+    is_batched: bool,
     /// Zero once the leader has begun a transfer.
     lease: Duration,
     election_timeout: Duration,
@@ -95,8 +98,9 @@ struct Following {
 }
 
 impl Following {
-    fn election_at(&self) -> rt::Instant {
-        self.heard_at + self.lease + self.election_timeout
+    fn new(vote: Vote, heard_at: rt::Instant, timing: Timing, is_batched: bool) -> Following {
+        let (lease, election_timeout) = (timing.lease(), timing.election_timeout());
+        Following { vote, heard_at, is_batched, lease, election_timeout, lacks_since: None }
     }
 }
 
@@ -124,6 +128,20 @@ impl Participant {
         Arc::clone(&self.server_metrics.borrow_watched().membership_config)
     }
 
+    fn scaled(&self, timeout: Duration) -> Duration {
+        let is_voter = |peer: NodeId| self.membership().voter_ids().any(|id| id == peer.0);
+        self.replica.latency.get().map_or(timeout, |latency| latency.scale(timeout, is_voter))
+    }
+
+    /// For how long a confirmation by a quorum is valid, and may take.
+    pub(crate) fn leader_lease(&self) -> Duration {
+        self.scaled(self.replica.timing.lease())
+    }
+
+    fn election_at(&self, following: &Following) -> rt::Instant {
+        following.heard_at + self.scaled(following.lease + following.election_timeout)
+    }
+
     fn quorum_acked_at(&self) -> Option<RaftInstant> {
         self.metrics.borrow_watched().last_quorum_acked.map(|at| at.into_inner())
     }
@@ -149,13 +167,14 @@ impl Participant {
         state: &mut State,
         request: impl FnOnce(Raft) -> F + Send + 'static,
     ) {
-        if std::mem::replace(&mut state.is_calling, true) {
+        if state.calling_since.is_some() {
             return;
         }
+        state.calling_since = Some(rt::now());
         let participant = Arc::clone(self);
         self.replica.tasks.spawn(Box::pin(async move {
             request(participant.replica.raft.clone()).await;
-            participant.state().is_calling = false;
+            participant.state().calling_since = None;
         }));
     }
 
@@ -196,6 +215,7 @@ impl Participant {
     /// Checks whether this replica belongs in the next regular batch, and resumes its own heartbeats if it does not.
     pub(super) fn check(self: &Arc<Self>, round: Round) -> Option<Listing> {
         let mut state = self.state();
+        self.replace_election_timer(&mut state, round.now);
         self.schedule_election(&state, round.next);
         let mut listing = self.listing().filter(|_| !self.replica.ticks.is_suspended());
         let needs_followers = listing.as_ref().is_some_and(|it| it.confirmations_needed() > 0);
@@ -203,7 +223,10 @@ impl Participant {
         let busy_at = listing.as_ref().filter(|it| !it.is_idle).map(|it| it.applied);
         let is_slow =
             std::mem::replace(&mut state.busy_at, busy_at) == busy_at && busy_at.is_some();
-        if is_slow && state.is_calling {
+        let is_overdue = |since| {
+            since + self.leader_lease().saturating_sub(self.replica.timing.lease()) <= round.now
+        };
+        if is_slow && state.calling_since.is_some_and(is_overdue) {
             // A task that hangs would send no heartbeats of its own either.
             return None;
         }
@@ -230,7 +253,7 @@ impl Participant {
 
     pub(super) fn send_own_heartbeat(self: &Arc<Self>) {
         let mut state = self.state();
-        if !state.is_calling {
+        if state.calling_since.is_none() {
             state.leading.iter_mut().for_each(Leading::note_own_heartbeat);
         }
         self.call(&mut state, async |raft| raft.trigger().heartbeat().await);
@@ -266,18 +289,10 @@ impl Participant {
         if self.vote() != vote || !self.replica.read_lease.promise(from, beat.term) {
             return false;
         }
-        match state.following.as_mut().filter(|following| following.vote == vote) {
+        match state.following.as_mut().filter(|one| one.vote == vote && one.is_batched) {
             Some(following) => following.heard_at = following.heard_at.max(now),
             None => {
-                let (lease, election_timeout) =
-                    (self.replica.timing.lease(), self.replica.timing.election_timeout());
-                state.following = Some(Following {
-                    vote,
-                    heard_at: now,
-                    lease,
-                    election_timeout,
-                    lacks_since: None,
-                });
+                state.following = Some(Following::new(vote, now, self.replica.timing, true));
                 state.leading = None;
                 self.adjust_timer(&state);
             }
@@ -291,7 +306,7 @@ impl Participant {
             committed >= Some(beat.applied) || self.commit(&mut state, vote, beat.applied);
         let Some(Following { lacks_since, .. }) = &mut state.following else { return false };
         *lacks_since = lacks_since.or(Some(now)).filter(|_| !has_entry);
-        lacks_since.is_none_or(|since| now < since + LAG_TOLERATED)
+        lacks_since.is_none_or(|since| now < since + self.scaled(LAG_TOLERATED))
     }
 
     /// Passes openraft the commit notice that the leader has omitted. False if the log lacks the entry.
@@ -313,9 +328,30 @@ impl Participant {
         }
     }
 
+    /// An election takes several round trips until its winner is in a batch. On an overloaded node, openraft's timer
+    /// would begin the next one before that.
+    fn replace_election_timer(&self, state: &mut State, now: rt::Instant) {
+        if self.leader_lease() <= self.replica.timing.lease() {
+            if state.following.take_if(|one| !one.is_batched).is_some() {
+                self.adjust_timer(state);
+            }
+            return;
+        }
+        let vote = self.vote();
+        let has_won = vote == Vote::new_committed(vote.leader_id.term, self.replica.node.0);
+        if !has_won && state.following.as_ref().is_none_or(|one| one.vote != vote) {
+            let mut following = Following::new(vote, now, self.replica.timing, false);
+            // Candidates must be more than a round trip apart, or they split the vote.
+            following.election_timeout +=
+                Duration::from_millis(rt::random_below(self.replica.timing.election_ms_max));
+            (state.following, state.leading) = (Some(following), None);
+            self.adjust_timer(state);
+        }
+    }
+
     /// Sets a timer if the leader's silence calls for an election before `next_check`.
     fn schedule_election(self: &Arc<Self>, state: &State, next_check: rt::Instant) {
-        let at = state.following.as_ref().map(Following::election_at);
+        let at = state.following.as_ref().map(|following| self.election_at(following));
         if let Some(at) = at.filter(|at| *at < next_check) {
             let participant = Arc::clone(self);
             rt::spawn(async move {
@@ -331,7 +367,7 @@ impl Participant {
     /// Returns to openraft's timer if the leader is still silent. True if this replica must campaign.
     fn end_following(&self) -> bool {
         let mut state = self.state();
-        let ended = state.following.take_if(|following| following.election_at() <= rt::now());
+        let ended = state.following.take_if(|following| self.election_at(following) <= rt::now());
         self.adjust_timer(&state);
         ended.is_some_and(|following| following.vote == self.vote())
             && self.replica.election_guard.allows_elections()
@@ -341,9 +377,11 @@ impl Participant {
     /// Returns this replica's vote if a lease or a promise forbids it to grant the request.
     pub(crate) fn refuses(&self, request: &VoteRequest<Config>, is_binding: bool) -> Option<Vote> {
         let (state, vote) = (self.state(), self.vote());
-        let follows = |one: &Following| one.vote == vote && one.heard_at.elapsed() < one.lease;
+        let follows = |one: &Following| {
+            one.vote == vote && one.is_batched && one.heard_at.elapsed() < self.scaled(one.lease)
+        };
         let leads = |one: &Leading| {
-            one.vote == vote && one.has_lease(&self.membership(), self.replica.timing.lease())
+            one.vote == vote && one.has_lease(&self.membership(), self.leader_lease())
         };
         let is_leased = state.following.as_ref().is_some_and(follows)
             || state.leading.as_ref().is_some_and(leads);
@@ -377,14 +415,14 @@ impl Participant {
             if (is_recent && !is_local) || leading.vote != self.vote() {
                 return Some(token);
             }
-            if !leading.has_lease(&self.membership(), lease) {
+            if !leading.has_lease(&self.membership(), self.leader_lease()) {
                 // A local acknowledgement is younger than the batch that it stands for.
                 return (!is_local).then_some(token);
             }
             if is_recent {
                 return Some(token);
             }
-            self.replica.local_acks.offer(leading.vote, leading.confirmations(lease));
+            self.replica.local_acks.offer(leading.vote, leading.confirmations(self.leader_lease()));
             (leading.vote, acked_at)
         };
         // Boxed, because it is rare and would enlarge the future of every proposal.
@@ -402,7 +440,7 @@ impl Participant {
             }
             self.quorum_acked_at()
         };
-        let renewed_at = rt::timeout(self.replica.timing.lease(), renewal).await.ok().flatten();
+        let renewed_at = rt::timeout(self.leader_lease(), renewal).await.ok().flatten();
         if let Some(leading) = self.state().leading.as_mut().filter(|one| one.vote == vote) {
             leading.renewed_at = renewed_at.or(leading.renewed_at);
         }

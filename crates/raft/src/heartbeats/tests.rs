@@ -41,6 +41,8 @@ struct World {
     is_without_leases: bool,
     /// Added to the requests of the first node.
     delay: Duration,
+    /// Since when, and at which interval, the nodes get a processor to read their requests.
+    bursts: Option<(rt::Instant, Duration)>,
     /// Added to the messages of single groups.
     append_delay: Duration,
     /// Added to the responses of a node to those messages.
@@ -56,6 +58,11 @@ impl Port {
     async fn travel(&self, to: NodeId) {
         let delay = if self.0 == NODES[0] { self.1.world().delay } else { Duration::ZERO };
         rt::sleep(ONE_WAY + delay).await;
+        let bursts = self.1.world().bursts;
+        if let Some((since, interval)) = bursts {
+            let past = since.elapsed().div_duration_f64(interval).floor();
+            rt::sleep_until(since + interval.mul_f64(past + 1.0)).await;
+        }
         if self.1.world().cut.contains(&(self.0, to)) {
             std::future::pending::<()>().await;
         }
@@ -140,7 +147,7 @@ impl Cluster {
             let port = Arc::new(Port(node, cluster.clone()));
             let settings = cluster.clone();
             let uses_leases = Box::new(move || !settings.world().is_without_leases);
-            let heartbeats = Heartbeats::new(port, Timing::REGIONAL, uses_leases);
+            let heartbeats = Heartbeats::new(port, Timing::REGIONAL, Arc::default(), uses_leases);
             for id in (16..16 + GROUPS).map(|id| GroupId::Partition(PartitionId(id))) {
                 heartbeats.add(&cluster.open(node, id, log.clone()).await);
             }

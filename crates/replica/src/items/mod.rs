@@ -199,7 +199,7 @@ impl Items {
         let sent = std::pin::pin!(async {
             if target != self.node {
                 // Boxed, as all that is large and not needed for a replica here: each request copies its future.
-                return Box::pin(self.attempt_remote(target, partition.id, request)).await;
+                return Box::pin(self.attempt_remote(target, partition.id, request, waited)).await;
             }
             attempt_of(self.on_partition(partition.id, request).await.0)
         });
@@ -214,13 +214,18 @@ impl Items {
         target: NodeId,
         partition: PartitionId,
         request: &ItemRequest,
+        waited: Duration,
     ) -> Attempt {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
         let has_small_response =
             matches!(request, ItemRequest::Write(write) if write.returns == Returns::default());
         let (payload, tokens) =
             (ItemPayload { bytes: message, has_small_response }, tokens_of(request));
-        match self.call_with(target, payload, tokens.as_ref(), CALL_TIMEOUT).await {
+        // A write cannot be retried, and an overloaded leader would complete it after it has failed here.
+        let extended =
+            self.hosting.latency.scale(CALL_TIMEOUT, |peer| peer == target && !request.reads());
+        let timeout = extended.min(REQUEST_TIMEOUT.saturating_sub(waited)).max(CALL_TIMEOUT);
+        match self.call_with(target, payload, tokens.as_ref(), timeout).await {
             Ok(bytes) => match decoded(request, &bytes).await {
                 Ok(Answered { position, answer }) => {
                     if !request.reads() {

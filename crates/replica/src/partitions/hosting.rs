@@ -284,6 +284,8 @@ pub struct Hosting {
     /// Notified when a replica becomes sealed, so that its children can be opened.
     pub seals: watch::Sender<()>,
     pub admission: Arc<Admission>,
+    /// The round trip of the node's batched heartbeats.
+    pub latency: Arc<meridian_raft::network::PeakLatency>,
     pub vector_caches: VectorCaches,
     /// The replicas that await a snapshot which they have requested.
     pub rebuilds: Rebuilds,

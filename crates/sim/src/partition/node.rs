@@ -120,6 +120,7 @@ impl Parts {
             heartbeats: Heartbeats::new(
                 network,
                 Timing::REGIONAL,
+                Arc::default(),
                 Box::new(move || has_read_leases),
             ),
             has_batches: self.has_batches,
