@@ -196,11 +196,11 @@ impl Lookup<'_> {
             (choice.homes(self.serving, now), choice.unavailable(self.serving, now))
         };
         let tables = self.shared.tables();
+        let is_denied = self.is_not_found && named.len() == 1;
         // The list of the serving region lags behind the removal of its replica.
         let was_removed = |table: &str, holder: usize| {
-            self.is_not_found
+            is_denied
                 && operation.is_about_items()
-                && named.len() == 1
                 && tables.are_replicas([self.serving, holder], table) == Some(true)
         };
         let holder = |table: &str| {
@@ -219,6 +219,8 @@ impl Lookup<'_> {
             named.iter().find(|other| *other != table && tables.has(self.serving, other));
         let home = homes.iter().copied().filter(|it| !self.lacking.contains(it)).find(has_all);
         let error = match (home, is_served) {
+            // Until its first list, the serving region may have any table that it has not denied.
+            (Some(_), None) if !is_denied && !tables.is_listed(self.serving) => changing(table),
             (Some(home), None) => return Err(Elsewhere::Home(home)),
             (Some(home), Some(_)) if is_eventual_read(operation, body) => {
                 return Err(Elsewhere::Home(home));

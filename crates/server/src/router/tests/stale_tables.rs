@@ -137,6 +137,22 @@ async fn a_request_for_several_tables_can_be_retried_while_one_is_listed_after_i
 }
 
 #[tokio::test]
+async fn no_write_leaves_the_serving_region_before_its_first_list_unless_the_table_is_denied() {
+    let mut world = listing(&["global"], &["global", "local"], |_| ()).await;
+    world.config.regions[0].admin_endpoints.clear();
+    restart(&mut world).await;
+    world.until(|_| world.router.shared.tables().is_listed(1)).await;
+    let transaction = json!({"TransactItems": [{"Put": put("local")}, {"Put": put("global")}]});
+    let statements = json!({"Statements": [{"Statement": "DELETE FROM global WHERE k = 'x'"}]});
+    let responses = [
+        call(&world, Operation::TransactWriteItems, transaction).await,
+        call(&world, Operation::BatchExecuteStatement, statements).await,
+        call(&world, Operation::PutItem, put("local")).await,
+    ];
+    assert_eq!(responses, ["503 router", "200 a", "200 b"]);
+}
+
+#[tokio::test]
 async fn a_router_that_gets_no_lists_reports_missing_tables() {
     let world = World::start(|_| ()).await;
     assert!(call(&world, Operation::PutItem, put("nowhere")).await.starts_with("400"));
