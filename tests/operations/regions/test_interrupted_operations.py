@@ -170,7 +170,7 @@ def test_interrupted_node_removal(program, folder):
         until("the console lists the drain", lambda: "drain/3" in visitor.get("/operations").text)
         assert visitor.get("/review/cancel-operation", id="drain/3").status == 200
         assert visitor.post("/do/cancel-operation", id="drain/3", confirm="drain/3").status == 303
-        until("the drain is cancelled", lambda: cluster.admin("operations")["operations"] == [])
+        await_end(cluster, "drain/3", "Cancelled")
 
         # Otherwise the phase can end between two polls.
         cluster.admin("fault", "start", "slow-disk", "--delay", "250ms", "--node", 2, "--for", "20s")
