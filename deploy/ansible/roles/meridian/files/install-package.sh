@@ -31,6 +31,8 @@ version=$("$program" -V) || refuse "its binary does not run on this host."
 case $version in
 "meridian 0.1.0") supported=1 ;;
 "meridian 0.3."*) supported=2 ;;
+"meridian 0.4."*) supported=3 ;;
+"meridian 0.5."*) supported=4 ;;
 *) supported=$feature_level ;;
 esac
 if [ "$feature_level" -gt "$supported" ]; then
