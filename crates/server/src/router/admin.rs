@@ -53,7 +53,7 @@ impl RouterAdmin {
         let (healthy, tables) = (Vec::from_iter(healthy), self.shared.tables());
         for (at, region) in status.regions.iter_mut().enumerate() {
             region.knows_tables = Some(tables.is_listed(at));
-            if !region.healthy {
+            if !region.healthy && healthy.iter().all(|other| tables.is_listed(*other)) {
                 region.unreachable_tables = tables.lacking_in(at, &healthy);
             }
         }

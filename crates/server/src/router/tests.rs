@@ -199,6 +199,11 @@ fn config(nodes: &[FakeNode]) -> RouterConfig {
     config
 }
 
+/// Keeps a pause of the test process from counting as the silence of a region.
+fn tolerate_pauses(config: &mut RouterConfig) {
+    config.leave_after = Duration::from_secs(2);
+}
+
 impl World {
     async fn start(change: impl FnOnce(&mut RouterConfig)) -> Self {
         let mut nodes = Vec::new();
@@ -256,7 +261,7 @@ async fn ask(router: SocketAddr, operation: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn requests_are_spread_over_the_nodes_of_the_preferred_region() {
-    let world = World::start(|_| ()).await;
+    let world = World::start(tolerate_pauses).await;
     for _ in 0..8 {
         assert!(world.ask("PutItem").await.1.starts_with('a'));
     }

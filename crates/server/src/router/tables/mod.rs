@@ -145,6 +145,10 @@ impl Lookup<'_> {
         if named.is_empty() {
             return Ok(());
         }
+        if named.len() > 1 && !self.shared.tables().is_listed(self.serving) {
+            let checked = await_checks(self.shared, Duration::ZERO, deadline).await;
+            checked.map_err(Elsewhere::Unavailable)?;
+        }
         self.check_named(operation, body, &named)?;
         let is_listed = |table: &String| self.shared.tables().has(self.serving, table);
         let is_contradicted =
@@ -219,12 +223,12 @@ impl Lookup<'_> {
             named.iter().find(|other| *other != table && tables.has(self.serving, other));
         let home = homes.iter().copied().filter(|it| !self.lacking.contains(it)).find(has_all);
         let error = match (home, is_served) {
-            // Until its first list, the serving region may have any table that it has not denied.
-            (Some(_), None) if !is_denied && !tables.is_listed(self.serving) => changing(table),
-            (Some(home), None) => return Err(Elsewhere::Home(home)),
-            (Some(home), Some(_)) if is_eventual_read(operation, body) => {
+            (Some(home), _) if is_eventual_read(operation, body) => {
                 return Err(Elsewhere::Home(home));
             }
+            // Until its first list, the serving region may have any table that it has not denied.
+            _ if !is_denied && !tables.is_listed(self.serving) => changing(table),
+            (Some(home), None) => return Err(Elsewhere::Home(home)),
             // Another table of the request exists nowhere.
             (None, _)
                 if named.iter().any(|it| tables.holders(it).next().is_none())

@@ -138,18 +138,33 @@ async fn a_request_for_several_tables_can_be_retried_while_one_is_listed_after_i
 
 #[tokio::test]
 async fn no_write_leaves_the_serving_region_before_its_first_list_unless_the_table_is_denied() {
-    let mut world = listing(&["global"], &["global", "local"], |_| ()).await;
+    let mut world = listing(&["global", "own"], &["global", "local"], |_| ()).await;
     world.config.regions[0].admin_endpoints.clear();
     restart(&mut world).await;
     world.until(|_| world.router.shared.tables().is_listed(1)).await;
-    let transaction = json!({"TransactItems": [{"Put": put("local")}, {"Put": put("global")}]});
+    let transaction =
+        |other| json!({"TransactItems": [{"Put": put("local")}, {"Put": put(other)}]});
     let statements = json!({"Statements": [{"Statement": "DELETE FROM global WHERE k = 'x'"}]});
     let responses = [
-        call(&world, Operation::TransactWriteItems, transaction).await,
+        call(&world, Operation::TransactWriteItems, transaction("global")).await,
+        call(&world, Operation::TransactWriteItems, transaction("own")).await,
         call(&world, Operation::BatchExecuteStatement, statements).await,
         call(&world, Operation::PutItem, put("local")).await,
     ];
-    assert_eq!(responses, ["503 router", "200 a", "200 b"]);
+    assert_eq!(responses, ["503 router", "503 router", "200 a", "200 b"]);
+}
+
+#[tokio::test]
+async fn no_table_is_reported_as_unreachable_while_a_healthy_region_has_no_list() {
+    let mut world = World::start(|config| config.regions[1].admin_endpoints.clear()).await;
+    list(&world.nodes, &["global"]);
+    world.until(|status| status["regions"][0]["knows_tables"] == true).await;
+    drop(Vec::from_iter(world.nodes.drain(..2)));
+    let is_unreported = |status: &Value| {
+        let (a, b) = (&status["regions"][0], &status["regions"][1]);
+        a["healthy"] == false && b["healthy"] == true && a["unreachable_tables"][0].is_null()
+    };
+    world.until(is_unreported).await;
 }
 
 #[tokio::test]
@@ -160,7 +175,7 @@ async fn a_router_that_gets_no_lists_reports_missing_tables() {
 
 #[tokio::test]
 async fn a_refusal_stands_if_the_region_that_it_names_has_lost_its_replica() {
-    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let world = World::start(tolerate_pauses).await;
     let refuse = |header| {
         world.nodes[..2].iter().for_each(|it| *it.script.resend_to.lock().unwrap() = Some(header));
     };
