@@ -261,7 +261,9 @@ async fn repeated_positions_after_a_rollback_change_no_backup_and_mislead_no_new
     start_nodes(&mut region).await;
 
     let node = region.node(1);
-    let awaits_repair = || node.table("t").unwrap().awaits_archive_repair();
+    let table = node.table("t").unwrap().id;
+    let awaits_repair =
+        || node.control.region_state().table_by_id(table).unwrap().awaits_archive_repair();
     let behind = back_up(node, "behind").await;
     assert!(!record(node, behind).is_manifest() && awaits_repair());
     restore(node, "behind", behind).await;

@@ -1,7 +1,7 @@
 //! What a node does while a router's notice names a region.
 
 use crate::cluster_tests::harness::accounts::{
-    Request, TABLES, add, balance, deposit, send, start, succeeds,
+    Request, TABLES, add, balance, deposit, key, send, start, succeeds,
 };
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -70,7 +70,13 @@ async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
     post_notice(&cluster).await;
     // On a busy machine, a write can be late because it follows a silence.
     for number in 0..10 {
-        succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, &number.to_string()))).await;
+        let name = number.to_string();
+        succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, &name))).await;
+        let get = (Operation::GetItem, key(TABLE, &name));
+        eventually("the other region has the write", async || {
+            succeeds(&cluster, 2, &get).await.get("Item").is_some()
+        })
+        .await;
     }
 
     let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };

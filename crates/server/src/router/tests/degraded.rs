@@ -4,7 +4,11 @@ use super::*;
 use meridian_wire::Operation;
 
 async fn world() -> World {
-    let world = World::start(|config| config.leave_degraded = true).await;
+    let world = World::start(|config| {
+        tolerate_pauses(config);
+        config.leave_degraded = true;
+    })
+    .await;
     let active = |name| json!({"name": name, "state": "Active", "epoch": 1});
     for node in &world.nodes {
         *node.script.records.lock().unwrap() = json!({"regions": [active("a"), active("b")]});
@@ -96,7 +100,7 @@ async fn a_slow_node_gets_requests_only_as_the_last_resort() {
 
 #[tokio::test]
 async fn a_region_that_misses_its_probes_but_serves_requests_is_not_silent() {
-    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let world = World::start(tolerate_pauses).await;
     let (mut probes, mut requests) = (Vec::new(), Vec::new());
     // Without another region, the request stays in flight however long the test takes.
     for (own, other) in world.nodes[..2].iter().zip(&world.nodes[2..]) {
@@ -121,7 +125,7 @@ async fn a_region_that_misses_its_probes_but_serves_requests_is_not_silent() {
 
 #[tokio::test]
 async fn a_late_response_to_a_probe_counts() {
-    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let world = World::start(tolerate_pauses).await;
     world.nodes.iter().for_each(|node| node.script.probe_delay_ms.store(1_200, Ordering::SeqCst));
     let is_slow_but_alive = |status: &Value| {
         let (node, silent_ms) = (&status["nodes"][0], status["regions"][0]["silent_ms"].as_u64());

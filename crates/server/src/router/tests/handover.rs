@@ -18,7 +18,7 @@ async fn until(holds: impl Fn() -> bool) {
 
 /// The router is at `b`, which refuses its token.
 async fn refused(hold: &'static str) -> World {
-    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let world = World::start(tolerate_pauses).await;
     record(&world, "Evacuated", 3, json!({"epoch": 7}));
     world.until(|status| status["region"] == "b" && status["fencing_tokens"] == "a=7").await;
     world.nodes[2..].iter().for_each(|node| *node.script.hold.lock().unwrap() = Some(hold));

@@ -8,7 +8,7 @@ const STREAM: &str = "arn:aws:dynamodb:a:000000000000:table/global/stream/2026-0
 
 /// Region `a` has all tables and is in `state`. The traffic has moved to `b`, which reports every table as missing.
 async fn left_as(state: &str) -> World {
-    let world = world(|_| ()).await;
+    let world = world(tolerate_pauses).await;
     for node in &world.nodes {
         node.script.has_tables.store(node.script.name.starts_with('a'), Ordering::SeqCst);
         node.script.records.lock().unwrap()["regions"] =
@@ -86,7 +86,7 @@ async fn a_lost_region_serves_no_table() {
 
 #[tokio::test]
 async fn item_requests_follow_their_table_to_an_available_region() {
-    let world = world(|_| ()).await;
+    let world = world(tolerate_pauses).await;
     for node in &world.nodes {
         let is_home = node.script.name.starts_with('b');
         node.script.has_tables.store(is_home, Ordering::SeqCst);

@@ -12,7 +12,7 @@ fn writes(nodes: &[FakeNode]) -> u64 {
 
 /// On a busy machine, a short timeout would make region `b` unusable for a moment.
 async fn world() -> World {
-    World::start(|config| config.leave_after = Duration::from_secs(2)).await
+    World::start(tolerate_pauses).await
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn a_resent_write_without_a_response_has_an_unknown_outcome() {
 
 #[tokio::test]
 async fn an_expired_write_is_sent_again() {
-    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let world = World::start(tolerate_pauses).await;
     world.nodes.iter().for_each(|node| node.script.expires.store(true, Ordering::SeqCst));
     assert_eq!(world.ask("PutItem").await.0, 200);
     assert_eq!(world.nodes.iter().map(FakeNode::writes).sum::<u64>(), 1);
