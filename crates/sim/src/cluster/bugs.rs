@@ -48,9 +48,10 @@ const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Even
 
 pub const BUGS: &[Bug] = &[
     bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("cursors"),
+    // A drop raises the resend limits, so older writes are discarded instead of resurrecting their items.
     bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
         .rare()
-        .violating("convergence"),
+        .violating("cursors"),
     bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
         .violating("evacuation"),
     bug(
