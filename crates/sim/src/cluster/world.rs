@@ -44,6 +44,8 @@ pub struct World {
     pub is_strong: AtomicBool,
     /// Becomes true when the clients are to stop.
     pub end_load: watch::Sender<bool>,
+    /// Notified when the leader of a bulk put has confirmed its leadership, and is about to write.
+    pub bulk_put_confirmed: tokio::sync::Notify,
     /// The regions that were marked Lost at some time.
     pub ever_lost: Mutex<BTreeSet<usize>>,
     /// The ids of the operations that the operator has tried to cancel.
@@ -79,6 +81,7 @@ impl World {
             is_turbulent: false.into(),
             is_strong: false.into(),
             end_load: watch::Sender::new(false),
+            bulk_put_confirmed: tokio::sync::Notify::new(),
             ever_lost: Mutex::default(),
             cancellations: Mutex::default(),
             waivers: Waivers::default(),

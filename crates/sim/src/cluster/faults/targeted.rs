@@ -152,6 +152,12 @@ impl State {
             Point::Step(step) => {
                 self.stop(&[Event::StepHeld], CONTROL_PERMILLE, || format!("{step:?}"))
             }
+            Point::Progress(name @ "bulk put confirmed") => {
+                world.bulk_put_confirmed.notify_waiters();
+                // The notified task must run first.
+                self.progress(world, name)
+                    .or_else(|| Some(rt::sleep(Duration::from_millis(1)).boxed()))
+            }
             Point::Progress(name) => self.progress(world, name),
         }
     }

@@ -33,6 +33,16 @@ pub async fn run(world: Arc<World>) {
         world.journal.event(action, &table);
         let (deleted, awaited) = tokio::sync::oneshot::channel::<()>();
         let delay = operator.dice.millis(0, 300);
+        // Only the fence stops a write that follows the confirmation, and a random delay seldom ends between the two.
+        let is_targeted = action == Event::BulkPut && operator.dice.chance(500);
+        let pause = async {
+            if is_targeted {
+                let _ = rt::timeout(PAUSE_MAX, world.bulk_put_confirmed.notified()).await;
+            } else {
+                rt::sleep(delay).await;
+            }
+            pause_leader(&world, awaited).await;
+        };
         let work = async {
             let is_complete = await_end(&operator, &mut client, describe).await;
             if is_complete {
@@ -42,7 +52,7 @@ pub async fn run(world: Arc<World>) {
             drop(deleted);
             is_complete
         };
-        if tokio::join!(biased; work, pause_leader(&world, delay, awaited)).0 {
+        if tokio::join!(biased; work, pause).0 {
             rt::sleep(RESUME_TIME).await;
             expect(&operator, &mut client, &table, 0).await;
         }
@@ -172,8 +182,7 @@ async fn await_end(operator: &Session, client: &mut Client, describe: (Operation
     is_complete
 }
 
-async fn pause_leader(world: &World, delay: Duration, until: impl Future) {
-    rt::sleep(delay).await;
+async fn pause_leader(world: &World, until: impl Future) {
     let Ok(_not_calm) = world.calm.try_read() else { return };
     let leads = |host: &Arc<Host>| host.node().is_some_and(|node| node.region_term().is_some());
     let Some(host) = world.hosts_of(world.plan.home).into_iter().find(leads) else { return };
