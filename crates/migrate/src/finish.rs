@@ -221,7 +221,10 @@ impl<'a> Takeover<'a> {
     async fn take(migration: &'a Migration, options: FinishOptions) -> anyhow::Result<Self> {
         let dir = &migration.store.dir;
         let saved = dir.load()?.with_context(|| {
-            format!("{} contains no migration; check --state-dir and the table name", dir.path())
+            format!(
+                "{} contains no migration; check --state-dir, and name a renamed table as SOURCE=TARGET",
+                dir.path()
+            )
         })?;
         ensure!(
             !matches!(saved.phase, Phase::Preparing | Phase::Copying),

@@ -32,8 +32,8 @@ pub struct AdminArgs {
     /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
     #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Contact only this region; required by archive, restore, backup, table rewind, swap, drop and waive, trigger
-    /// create and partition split if there are several.
+    /// Contact only this region; a command that acts on one region, such as restore, requires it if there are
+    /// several.
     #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
     /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
