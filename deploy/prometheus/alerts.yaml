@@ -369,4 +369,4 @@ groups:
           severity: warning
         annotations:
           summary: 'A request or a background task panicked, which is a defect; see the log and `admin tasks`'
-          runbook: docs/operations/damaged-data.md
+          runbook: docs/operations/lost-node.md
