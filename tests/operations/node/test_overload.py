@@ -174,7 +174,9 @@ def test_three_times_the_capacity(program, folder, seconds=60, clients=2000, mem
     with Figures() as figures, contextlib.ExitStack() as held:
         held.callback(os.sched_setaffinity, 0, cores)
         os.sched_setaffinity(0, cores[:1])
-        nodes = founded(program, folder, held)[0][:3]
+        # The first elections of a split's children would count as lost leaders.
+        no_splits = "split_requests_per_second = 1000000000"
+        nodes = founded(program, folder, held, node_settings=no_splits)[0][:3]
         os.sched_setaffinity(0, cores[1:2])
         urls = json.loads((folder / "cluster.json").read_text())["regions"][0]["endpoints"]
         Bench(program, urls[0], op="put", duration="1s").result()
