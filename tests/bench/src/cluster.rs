@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 const CONNECTIONS: usize = 128;
 const WARM_UP: Duration = Duration::from_secs(1);
 const MEASURED: Duration = Duration::from_secs(4);
+/// Enough for 2,048 sleeping partitions to wake on two cores, and for the router to learn their leaders.
+const WAKING: Duration = Duration::from_secs(25);
 /// Requests per second at which little is batched.
 const MODERATE_RATE: u32 = 300;
 const REGIONS: [&str; 3] = ["a", "b", "c"];
@@ -60,13 +62,13 @@ fn work_per_put(server: &Server, rows: &mut Rows) -> Result<()> {
 fn split(program: &Path) -> Result<Rows> {
     let server = Server::playground(program, 3, "--regions a --partitions 256")?;
     fill(&server)?;
-    let mut rows = Rows::new();
+    let (router, mut rows) = ([server.router()?], Rows::new());
     for (partitions, splits) in [(256, 0), (2048, 3)] {
         (0..splits).try_for_each(|_| server.admin(program, "partition split items"))?;
-        // This wakes the partitions that have fallen asleep, and the router learns their leaders.
-        throughput(&[server.router()?], put)?;
         let row = format!("puts/s, {partitions} partitions, at the router");
-        rows.push((row, throughput(&[server.router()?], put)?));
+        rows.push((format!("{row}, while waking"), throughput(&router, put)?));
+        load(&router, CONNECTIONS, WAKING, put)?;
+        rows.push((row, throughput(&router, put)?));
     }
     Ok(rows)
 }
