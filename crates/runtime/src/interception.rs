@@ -17,6 +17,8 @@ pub enum Point<'a> {
     Step(&'a (dyn Debug + Sync)),
     /// A replica is about to apply committed entries.
     Apply(GroupId),
+    /// A bulk put has confirmed its leadership, and is about to write a chunk.
+    BulkPutConfirmed,
     /// Work on data is between two of its chunks or steps. It has the name of the step, or of the worker's source file.
     Progress(&'static str),
 }

@@ -91,7 +91,7 @@ impl<'o> Writer<'o> {
         }
         let _permit = admission.background(self.operation.record.table).await;
         let table = self.confirm().await?;
-        rt::intercept(rt::Point::Progress("bulk put confirmed")).await;
+        rt::intercept(rt::Point::BulkPutConfirmed).await;
         sending(chunk.len() as u64);
         let writes = chunk.into_iter().map(|row| self.write(&table, row, is_repeated));
         join_all(writes).await.into_iter().collect()

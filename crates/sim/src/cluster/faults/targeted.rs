@@ -152,10 +152,10 @@ impl State {
             Point::Step(step) => {
                 self.stop(&[Event::StepHeld], CONTROL_PERMILLE, || format!("{step:?}"))
             }
-            Point::Progress(name @ "bulk put confirmed") => {
+            Point::BulkPutConfirmed => {
                 world.bulk_put_confirmed.notify_waiters();
                 // The notified task must run first.
-                self.progress(world, name)
+                self.progress(world, "bulk put confirmed")
                     .or_else(|| Some(rt::sleep(Duration::from_millis(1)).boxed()))
             }
             Point::Progress(name) => self.progress(world, name),
