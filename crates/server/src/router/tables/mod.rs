@@ -227,7 +227,11 @@ impl Lookup<'_> {
                 return Err(Elsewhere::Home(home));
             }
             // Until its first list, the serving region may have any table that it has not denied.
-            _ if !is_denied && !tables.is_listed(self.serving) => changing(table),
+            _ if !is_denied && !tables.is_listed(self.serving) => TableUnavailable(format!(
+                "The router has no list of the tables in region {}, so it cannot tell which region serves table \
+                 {table}. Retry the request. If this persists, check that region's admin_endpoints.",
+                self.shared.name(self.serving)
+            )),
             (Some(home), None) => return Err(Elsewhere::Home(home)),
             // Another table of the request exists nowhere.
             (None, _)

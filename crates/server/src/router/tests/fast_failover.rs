@@ -6,7 +6,7 @@ use crate::shutdown_notice::{LEASE, STOPPING};
 /// Long timeouts and, by the probe interval, long leases: the machine may be busy.
 async fn world() -> World {
     World::start(|config| {
-        config.leave_after = Duration::from_secs(2);
+        tolerate_pauses(config);
         config.leave_refused_after = Some(Duration::from_millis(20));
         config.probe_interval = Duration::from_millis(400);
     })

@@ -152,6 +152,23 @@ async fn no_write_leaves_the_serving_region_before_its_first_list_unless_the_tab
         call(&world, Operation::PutItem, put("local")).await,
     ];
     assert_eq!(responses, ["503 router", "503 router", "200 a", "200 b"]);
+
+    let (target, body) = (Operation::TransactWriteItems.target(), transaction("own").to_string());
+    let refusal = respond_to(world.router.local(), &target, &body).await;
+    assert!(String::from_utf8_lossy(refusal.body()).contains("admin_endpoints"), "{refusal:?}");
+}
+
+#[tokio::test]
+async fn only_an_eventual_batch_read_leaves_the_serving_region_before_its_first_list() {
+    let mut world = listing(&["global"], &["global", "local"], |_| ()).await;
+    world.config.regions[0].admin_endpoints.clear();
+    restart(&mut world).await;
+    world.until(|_| world.router.shared.tables().is_listed(1)).await;
+    for (is_consistent, expected) in [(false, "200 b"), (true, "503 router")] {
+        let keys = json!({"Keys": [{"k": {"S": "x"}}], "ConsistentRead": is_consistent});
+        let request = json!({"RequestItems": {"global": keys, "local": keys}});
+        assert_eq!(call(&world, Operation::BatchGetItem, request).await, expected);
+    }
 }
 
 #[tokio::test]
