@@ -11,9 +11,12 @@
 use crate::StorageError;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
+
+/// A file system that discards freed blocks delays other syncs meanwhile, by about 1 ms for this many.
+const TRUNCATION_STEP_BYTES: u64 = 1024 * 1024;
 
 /// A directory of log files.
 pub trait Disk: Send + Sync + 'static {
@@ -26,6 +29,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes a large file without stalling other syncs. Its open handles may lose the contents.
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        self.remove(name)
+    }
     /// Makes created and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
 }
@@ -155,10 +162,28 @@ impl Disk for RealDisk {
         std::fs::remove_file(self.dir.join(name))
     }
 
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(self.dir.join(name));
+        self.remove(name)?;
+        // After a failure, closing the file frees the remaining blocks at once.
+        let _ = file.and_then(|file| truncate_if_unlinked(&file));
+        Ok(())
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         crate::fault::delay_sync(&self.dir);
         File::open(&self.dir)?.sync_all()
     }
+}
+
+/// Empties a file in steps, unless it still has a name, such as a hard link in a copy of the directory.
+fn truncate_if_unlinked(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+    let steps = metadata.len().div_ceil(TRUNCATION_STEP_BYTES);
+    (0..steps).rev().try_for_each(|step| file.set_len(step * TRUNCATION_STEP_BYTES))
 }
 
 struct RealFile {
@@ -248,6 +273,25 @@ mod tests {
         assert_eq!(groups[&1].entries.len(), 500);
         let last = groups[&1].entries[&500].location;
         assert_eq!(log.reader().read(last).unwrap(), payload(500));
+    }
+
+    #[test]
+    fn a_gradual_removal_empties_only_a_file_without_another_name() {
+        let dir = TempDir::new().unwrap();
+        let disk = RealDisk::open(dir.path()).unwrap();
+        let contents = vec![7; 2 * TRUNCATION_STEP_BYTES as usize + 1];
+        let [alone, linked] = ["alone", "linked"].map(|name| disk.create(name).unwrap());
+        for file in [&alone, &linked] {
+            file.write_at(0, &contents).unwrap();
+        }
+        std::fs::hard_link(dir.path().join("linked"), dir.path().join("copy")).unwrap();
+
+        disk.remove_gradually("alone").unwrap();
+        disk.remove_gradually("linked").unwrap();
+        assert_eq!(disk.list().unwrap(), ["copy"]);
+        assert!(alone.is_empty().unwrap());
+        assert!(std::fs::read(dir.path().join("copy")).unwrap() == contents);
+        assert_eq!(disk.remove_gradually("alone").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]

@@ -121,11 +121,11 @@ impl Files {
         self.disk.sync_dir().map_err(|e| StorageError::io("sync", self.disk.path(), e))
     }
 
-    /// Removes a table file, if it is there.
+    /// Removes a table file that has no readers, if it exists.
     pub fn remove_table(&self, number: u64) -> Result<(), StorageError> {
         self.open.remove(&number);
         let name = table_name(number);
-        match self.disk.remove(&name) {
+        match self.disk.remove_gradually(&name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
                 Err(StorageError::io("remove", &self.path(&name), e))
             }
