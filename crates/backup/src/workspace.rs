@@ -100,11 +100,17 @@ pub(crate) struct LoadTurns {
     pub sizing: Semaphore,
     /// One for each reader that fits into the memory.
     pub loading: Semaphore,
+    /// Beside clients, one load writes at a time, because a sync of the Raft log queues behind those of all loads.
+    pub writing: Semaphore,
 }
 
 impl LoadTurns {
     pub fn new(memory_bytes: u64) -> Self {
         let readers = (memory_bytes / READER_BYTES_MIN).clamp(1, READERS_MAX);
-        LoadTurns { sizing: Semaphore::new(SIZINGS_MAX), loading: Semaphore::new(readers as usize) }
+        LoadTurns {
+            sizing: Semaphore::new(SIZINGS_MAX),
+            loading: Semaphore::new(readers as usize),
+            writing: Semaphore::new(1),
+        }
     }
 }

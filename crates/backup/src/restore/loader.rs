@@ -23,7 +23,7 @@ use meridian_runtime::long_work::Priority;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, mpsc};
 
 /// The interval of checks while the disk is short of space.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
@@ -140,12 +140,13 @@ impl Load {
         let mut load = self.blocking(Priority::Normal, begin).await?;
         while let Some(items) = batches.recv().await.ok_or(Refused::Retry)?? {
             let (count, bytes) = (items.len(), items.iter().map(ArchivedItem::bytes).sum());
-            self.await_turn(bytes).await;
+            let turn = self.await_turn(bytes).await;
             let push = move || {
                 items.iter().try_for_each(|it| load.push(&it.key, &it.image, it.version))?;
                 Ok(load)
             };
             load = self.blocking(Priority::Low, push).await?;
+            drop(turn);
             let (entries, engine) = (load.take_entries(), Arc::clone(&node.engine));
             if !entries.is_empty() {
                 self.blocking(Priority::Normal, move || Ok(engine.write(entries)?)).await?;
@@ -156,7 +157,8 @@ impl Load {
         Ok(load)
     }
 
-    async fn await_turn(&self, bytes: u64) {
+    /// Waits until the load may write a batch to its files. The permit excludes other loads.
+    async fn await_turn(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let node = &self.restore.node;
         if let Some(rate_limit) = &self.rate_limit {
             rate_limit.write(bytes).await;
@@ -165,6 +167,10 @@ impl Load {
             rt::sleep(DISK_INTERVAL).await;
         }
         drop(node.hosting.admission.background(self.restore.spec.table).await);
+        if !node.hosting.admission.has_clients() {
+            return None;
+        }
+        node.load_turns.writing.acquire().await.ok()
     }
 
     async fn blocking<T: Send + 'static>(

@@ -214,15 +214,20 @@ impl Admission {
         }
     }
 
+    /// Whether point requests have arrived recently, so that other work must yield to them.
+    pub fn has_clients(&self) -> bool {
+        self.state().has_clients(rt::now())
+    }
+
     /// The priority of the threads that read and encode large pages.
     pub fn scan_priority(&self) -> Priority {
-        if self.state().has_clients(rt::now()) { Priority::Low } else { Priority::Normal }
+        if self.has_clients() { Priority::Low } else { Priority::Normal }
     }
 
     /// How much of `largest` a chunk of background work may be, if point requests would have to wait for it.
     pub fn chunk(&self, largest: Chunk) -> Chunk {
         let largest = Chunk { items: rt::batch_size(largest.items), ..largest };
-        if !self.state().has_clients(rt::now()) {
+        if !self.has_clients() {
             return largest;
         }
         Chunk {
