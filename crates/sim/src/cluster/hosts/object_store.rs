@@ -131,7 +131,11 @@ impl ObjectStore for SimStore {
     ) -> Result<store::PutResult> {
         rt::intercept(rt::Point::Progress("store write")).await;
         let put = self.objects.put_opts(path, payload, options);
-        self.request(put.inspect_ok(|_| drop(self.originals().remove(path)))).await
+        let stored = |_: &store::PutResult| {
+            tracing::trace!(%path, "stored an object");
+            self.originals().remove(path);
+        };
+        self.request(put.inspect_ok(stored)).await
     }
 
     async fn put_multipart_opts(
@@ -152,8 +156,10 @@ impl ObjectStore for SimStore {
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         let originals = Arc::clone(&self.originals);
-        let forget =
-            move |path: &Path| drop(originals.lock().expect("no holder panics").remove(path));
+        let forget = move |path: &Path| {
+            tracing::trace!(%path, "deleted an object");
+            originals.lock().expect("no holder panics").remove(path);
+        };
         self.stream(self.objects.delete_stream(paths).inspect_ok(forget).boxed())
     }
 
