@@ -99,7 +99,7 @@ pub(super) async fn collect(
     let stored = objects.partitions().await?;
     delete_stale_pins(objects, users, &stored).await?;
     let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
-    if users.is_discarded && !is_needed {
+    if !is_needed && (users.is_discarded || is_deleted(objects, users, &stored).await?) {
         // This reads no object, and so needs no key.
         return delete_histories(objects, &stored, true, (now_ms, recheck)).await;
     }
@@ -162,6 +162,17 @@ async fn each<T: Copy + Send + Sync, R: Send, F: Future<Output = Result<R, Objec
 ) -> Result<Vec<R>, ObjectError> {
     let results = stream::iter(all.to_vec()).map(work);
     results.buffered(PARTITIONS_AT_ONCE).boxed().try_collect().await
+}
+
+/// Whether the history was deleted before. A tail that was adopted during the deletion may have been stored after it.
+async fn is_deleted(
+    objects: &Objects,
+    users: &Users,
+    partitions: &[PartitionId],
+) -> Result<bool, ObjectError> {
+    Ok(users.recovery.is_none()
+        && objects.list("meta").await?.is_empty()
+        && !each(partitions, |id| has_base(objects, id)).await?.contains(&true))
 }
 
 async fn has_base(objects: &Objects, of: PartitionId) -> Result<bool, ObjectError> {

@@ -526,3 +526,41 @@ fn a_history_with_a_damaged_watermark_expires_after_its_recovery_period() {
         }
     });
 }
+
+/// A node that adopts a tail can store the watermark again after the history was deleted.
+#[test]
+fn a_late_watermark_does_not_retain_a_deleted_history() {
+    block_on(async {
+        let mut world = World::new().await;
+        world.write(0, 2).await;
+        world.back_up(false).await;
+        world.toggle_recovery().await;
+        let (objects, partition) = (world.objects(), world.partitions[0].id);
+        let late = objects.own_watermark(partition).await.unwrap().unwrap();
+        world.take(Step::Pass { days: 3 }).await;
+        world.collect(Scope::Unarchived, None).await;
+        assert_eq!(objects.own_watermark(partition).await.unwrap(), None);
+
+        objects.put(&ObjectName::Watermark { partition }, late.encode()).await.unwrap();
+        world.collect(Scope::Unarchived, None).await;
+        assert_eq!(objects.own_watermark(partition).await.unwrap(), None);
+        world.check(BackupId(1)).await;
+        world.delete(BackupId(1), None).await;
+        assert_eq!(objects.list("").await.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_history_that_has_only_lost_its_description_is_retained() {
+    block_on(async {
+        let mut world = World::new().await;
+        world.write(0, 2).await;
+        world.toggle_recovery().await;
+        let objects = world.objects();
+        objects.delete(&objects.list("meta").await.unwrap()).await.unwrap();
+        let before = objects.list("").await.unwrap();
+        world.take(Step::Pass { days: 3 }).await;
+        world.collect(Scope::Unarchived, None).await;
+        assert_eq!(objects.list("").await.unwrap(), before);
+    });
+}
