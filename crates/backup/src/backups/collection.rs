@@ -64,6 +64,17 @@ impl Users {
         }
     }
 
+    /// Whether nothing has begun to need the history since `earlier`. Recovery may have been enabled and disabled again
+    /// in between, which leaves the same setting and a new history.
+    fn is_within(&self, earlier: &Users) -> bool {
+        let is_known =
+            |read: &HistoryRead| earlier.reads.iter().any(|it| it.from_ms == read.from_ms);
+        self.recovery == earlier.recovery
+            && (self.recovery.is_some()
+                || self.deleted_ms.is_none_or(|ms| earlier.deleted_ms == Some(ms))
+                    && self.reads.iter().all(is_known))
+    }
+
     fn has_deleted(&self, backup: BackupId) -> bool {
         backup <= self.last_backup && !self.manifests.contains_key(&backup)
     }
@@ -81,25 +92,40 @@ pub(super) enum Scope {
 pub(crate) async fn discard(objects: &Objects, now_ms: u64) -> Result<bool, ObjectError> {
     let users =
         Users { now_ms, is_discarded: true, last_backup: BackupId(u64::MAX), ..Users::default() };
-    collect(objects, &users, Scope::AllPartitions, Box::pin(async { true })).await
+    collect(objects, &users, Scope::AllPartitions, Box::pin(async { Some(users.clone()) })).await
 }
 
-/// Returns false if a part of it must be repeated later. `recheck` tells whether the table's recovery setting is still
-/// that of `users`. It is awaited once the marker is stored.
+/// Returns false if a part of it must be repeated later. `later_users` reads the region's state again, if it can be
+/// confirmed. It is awaited once the marker is stored.
 pub(super) async fn collect(
     objects: &Objects,
     users: &Users,
     scope: Scope,
-    recheck: BoxFuture<'_, bool>,
+    later_users: BoxFuture<'_, Option<Users>>,
 ) -> Result<bool, ObjectError> {
     let began = rt::now();
     let now_ms = || users.now_ms + began.elapsed().as_millis() as u64;
+    // Without recovery nothing stores a description, so a new one shows that recovery was enabled in between.
+    let descriptions = match users.recovery {
+        None => Some(objects.list("meta").await?),
+        Some(_) => None,
+    };
+    let recheck = Box::pin(async {
+        if !later_users.await.is_some_and(|it| it.is_within(users)) {
+            return Ok(false);
+        }
+        let Some(known) = &descriptions else { return Ok(true) };
+        Ok(objects.list("meta").await?.iter().all(|name| known.contains(name)))
+    });
     delete_stale_markers(objects, users).await?;
     // Before the lineage, which then has the split of every child among them.
     let stored = objects.partitions().await?;
     delete_stale_pins(objects, users, &stored).await?;
     let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
-    if !is_needed && (users.is_discarded || is_deleted(objects, users, &stored).await?) {
+    // A tail that was adopted during an earlier deletion may have been stored after it.
+    let is_undescribed = descriptions.as_ref().is_some_and(Vec::is_empty);
+    if !is_needed && (users.is_discarded || is_undescribed && lacks_bases(objects, &stored).await?)
+    {
         // This reads no object, and so needs no key.
         return delete_histories(objects, &stored, true, (now_ms, recheck)).await;
     }
@@ -164,15 +190,8 @@ async fn each<T: Copy + Send + Sync, R: Send, F: Future<Output = Result<R, Objec
     results.buffered(PARTITIONS_AT_ONCE).boxed().try_collect().await
 }
 
-/// Whether the history was deleted before. A tail that was adopted during the deletion may have been stored after it.
-async fn is_deleted(
-    objects: &Objects,
-    users: &Users,
-    partitions: &[PartitionId],
-) -> Result<bool, ObjectError> {
-    Ok(users.recovery.is_none()
-        && objects.list("meta").await?.is_empty()
-        && !each(partitions, |id| has_base(objects, id)).await?.contains(&true))
+async fn lacks_bases(objects: &Objects, partitions: &[PartitionId]) -> Result<bool, ObjectError> {
+    Ok(!each(partitions, |id| has_base(objects, id)).await?.contains(&true))
 }
 
 async fn has_base(objects: &Objects, of: PartitionId) -> Result<bool, ObjectError> {
@@ -230,7 +249,7 @@ async fn delete_histories(
     objects: &Objects,
     partitions: &[PartitionId],
     is_last: bool,
-    (now_ms, recheck): (impl Fn() -> u64, BoxFuture<'_, bool>),
+    (now_ms, recheck): (impl Fn() -> u64, BoxFuture<'_, Result<bool, ObjectError>>),
 ) -> Result<bool, ObjectError> {
     let listed = each(partitions, |id| async move {
         let listed = objects.list(&ObjectName::partition_prefix(id)).await?;
@@ -256,7 +275,7 @@ async fn delete_histories(
     let marker = ObjectName::Deleting { at_ms: now_ms() + rt::random_below(60_000) };
     let deletion = async {
         objects.put_marker(&marker).await?;
-        if !recheck.await || !objects.list("pending").await?.is_empty() {
+        if !recheck.await? || !objects.list("pending").await?.is_empty() {
             return Ok(false);
         }
         // So that no reader relies on the rest.

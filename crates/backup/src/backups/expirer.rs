@@ -79,11 +79,9 @@ pub(super) async fn collect_table(
         return Err("this node's clock disagrees with those of its peers".to_owned());
     }
     let users = Users::of(&state, table, node.options.clock.now_ms());
-    let recheck = async {
-        let state = node.region_as_of_now().await;
-        state.is_some_and(|it| Users::of(&it, table, users.now_ms).recovery == users.recovery)
-    };
-    match collect(&objects, &users, scope, Box::pin(recheck)).await {
+    let later_users =
+        async { node.region_as_of_now().await.map(|it| Users::of(&it, table, users.now_ms)) };
+    match collect(&objects, &users, scope, Box::pin(later_users)).await {
         Ok(true) => Ok(()),
         Ok(false) => {
             Err(format!("a backup or an archiver of table {table} is choosing its objects"))

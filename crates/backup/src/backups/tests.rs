@@ -19,7 +19,7 @@ use meridian_archive::{
     LogSegment, MasterKey, ObjectName, Prefix, Split, Subject, TableMeta, Watermark, is_pinned,
 };
 use meridian_base::{BackupId, Cause, Clock, PartitionId, Position, TableId, Version};
-use meridian_control::region::{LocalSettings, Recovery, VerifiedHistory};
+use meridian_control::region::{HistoryRead, LocalSettings, Recovery, VerifiedHistory};
 use meridian_control::stored::Stored;
 use meridian_model::KeyRange;
 use object_store::memory::InMemory;
@@ -27,8 +27,8 @@ use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const TABLE: TableId = TableId(9);
@@ -104,7 +104,8 @@ struct World {
     wall: Arc<Wall>,
     master: u8,
     recovery: Option<Recovery>,
-    toggles: Arc<AtomicU64>,
+    /// What a paused collection finds when it reads the region's state again.
+    later_users: Arc<Mutex<Users>>,
     partitions: Vec<Partition>,
     last_partition: u64,
     items: Items,
@@ -129,7 +130,7 @@ impl World {
             store: Arc::new(ThrottledStore::new(InMemory::new(), config)),
             wall: Arc::new(Wall(AtomicU64::new(20_000 * DAY_MS))),
             master: 1,
-            toggles: Arc::default(),
+            later_users: Arc::default(),
             recovery: None,
             partitions: vec![Partition { id, range, position: 0, base: 0, log: Vec::new() }],
             last_partition: id.0,
@@ -140,6 +141,14 @@ impl World {
             is_disturbed: false,
         };
         world.toggle_recovery().await;
+        world
+    }
+
+    async fn with_expired_history() -> World {
+        let mut world = World::new().await;
+        world.write(0, 2).await;
+        world.toggle_recovery().await;
+        world.take(Step::Pass { days: 3 }).await;
         world
     }
 
@@ -274,8 +283,10 @@ impl World {
     }
 
     async fn toggle_recovery(&mut self) {
-        self.toggles.fetch_add(1, Relaxed);
-        if self.recovery.is_some() {
+        let enabled = Recovery { days: 2, since_ms: self.tick() };
+        let recovery = self.recovery.is_none().then_some(enabled);
+        self.later_users.lock().unwrap().recovery = recovery;
+        if recovery.is_none() {
             self.close().await;
             self.recovery = None;
             return;
@@ -284,7 +295,7 @@ impl World {
         if self.objects().is_being_collected(self.tick()).await.unwrap() {
             join_all(std::mem::take(&mut self.paused)).await;
         }
-        self.recovery = Some(Recovery { days: 2, since_ms: self.tick() });
+        self.recovery = recovery;
         for at in 0..self.partitions.len() {
             let it = &mut self.partitions[at];
             let (partition, position) = (it.id, Position(it.position));
@@ -344,12 +355,11 @@ impl World {
         };
         self.is_disturbed |= pause.is_some();
         let objects = self.objects();
-        // A paused task may find a data key that only a later master key opens.
-        let toggles = Arc::clone(&self.toggles);
-        let seen = toggles.load(Relaxed);
-        let recheck = async move { toggles.load(Relaxed) == seen };
+        let shared = Arc::clone(&self.later_users);
+        let later_users = async move { Some(shared.lock().unwrap().clone()) };
         let task = async move {
-            let outcome = collect(&objects, &users, scope, Box::pin(recheck)).await;
+            let outcome = collect(&objects, &users, scope, Box::pin(later_users)).await;
+            // A paused task may find a data key that only a later master key opens.
             assert!(outcome.is_ok() || pause.is_some());
         };
         self.run(pause, Box::pin(task)).await;
@@ -563,4 +573,43 @@ fn a_history_that_has_only_lost_its_description_is_retained() {
         world.collect(Scope::Unarchived, None).await;
         assert_eq!(objects.list("").await.unwrap(), before);
     });
+}
+
+/// Recovery is enabled and disabled again, or the table deleted, while a collection is paused.
+#[test]
+fn a_paused_collection_keeps_a_new_history() {
+    block_on(async {
+        for pause in 1.. {
+            let mut world = World::with_expired_history().await;
+            world.collect(Scope::Unarchived, Some(pause)).await;
+            if world.paused.is_empty() {
+                assert!(pause > 1);
+                break;
+            }
+            world.toggle_recovery().await;
+            world.write(0, 2).await;
+            world.toggle_recovery().await;
+            let objects = world.objects();
+            let before = objects.list("").await.unwrap();
+            join_all(std::mem::take(&mut world.paused)).await;
+            assert_eq!(objects.list("").await.unwrap(), before, "paused after {pause} requests");
+        }
+    });
+}
+
+#[test]
+fn a_collection_keeps_a_history_that_has_become_needed() {
+    let deleted = Users { deleted_ms: Some(1), ..Users::default() };
+    let exported =
+        Users { reads: vec![HistoryRead { from_ms: 1, gets_on: true }], ..Users::default() };
+    for (later, is_kept) in [(deleted, true), (exported, true), (Users::default(), false)] {
+        block_on(async {
+            let mut world = World::with_expired_history().await;
+            *world.later_users.lock().unwrap() = later;
+            let before = world.objects().list("").await.unwrap();
+            world.collect(Scope::Unarchived, None).await;
+            let expected = if is_kept { before } else { Vec::new() };
+            assert_eq!(world.objects().list("").await.unwrap(), expected);
+        });
+    }
 }
