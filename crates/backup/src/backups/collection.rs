@@ -70,6 +70,7 @@ impl Users {
         let is_known =
             |read: &HistoryRead| earlier.reads.iter().any(|it| it.from_ms == read.from_ms);
         self.recovery == earlier.recovery
+            && (self.is_discarded || !earlier.is_discarded)
             && (self.recovery.is_some()
                 || self.deleted_ms.is_none_or(|ms| earlier.deleted_ms == Some(ms))
                     && self.reads.iter().all(is_known))
@@ -105,7 +106,7 @@ pub(super) async fn collect(
 ) -> Result<bool, ObjectError> {
     let began = rt::now();
     let now_ms = || users.now_ms + began.elapsed().as_millis() as u64;
-    // Without recovery nothing stores a description, so a new one shows that recovery was enabled in between.
+    // Enabling recovery stores a description, so a new one reveals a history that began during this collection.
     let descriptions = match users.recovery {
         None => Some(objects.list("meta").await?),
         Some(_) => None,

@@ -575,7 +575,7 @@ fn a_history_that_has_only_lost_its_description_is_retained() {
     });
 }
 
-/// Recovery is enabled and disabled again, or the table deleted, while a collection is paused.
+/// Recovery is enabled and disabled again while a collection is paused.
 #[test]
 fn a_paused_collection_keeps_a_new_history() {
     block_on(async {
@@ -612,4 +612,19 @@ fn a_collection_keeps_a_history_that_has_become_needed() {
             assert_eq!(world.objects().list("").await.unwrap(), expected);
         });
     }
+}
+
+/// A replica that is added again has the same table id, and its history must last for its recovery period.
+#[test]
+fn a_collection_does_not_discard_the_history_of_a_table_that_has_returned() {
+    block_on(async {
+        let mut world = World::new().await;
+        world.toggle_recovery().await;
+        let objects = world.objects();
+        let before = objects.list("").await.unwrap();
+        let users = Users { now_ms: world.tick(), is_discarded: true, ..Users::default() };
+        let later_users = Box::pin(async { Some(Users::default()) });
+        assert!(!collect(&objects, &users, Scope::AllPartitions, later_users).await.unwrap());
+        assert_eq!(objects.list("").await.unwrap(), before);
+    });
 }
