@@ -44,7 +44,7 @@ impl Engine for Rocks {
     }
 
     fn view(&self) -> Result<Box<dyn View>, StorageError> {
-        Err(StorageError::Poisoned)
+        unreachable!("the benchmark takes no view")
     }
 
     fn persist(&self) -> Result<(), StorageError> {
