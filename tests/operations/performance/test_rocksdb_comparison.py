@@ -1,4 +1,4 @@
-"""The programs outside the main workspace that depend on its crates. No other build compiles them."""
+"""Builds and runs `tests/rocksdb`, which depends on the storage crate but belongs to no other build."""
 
 import os
 import platform
@@ -7,12 +7,6 @@ import subprocess
 import pytest
 
 from support.meridian import ROOT
-
-
-def cargo(workspace, command, *arguments, **variables):
-    words = ["cargo", command, "--locked", *arguments]
-    options = {"cwd": ROOT / "tests" / workspace, "env": os.environ | variables}
-    return subprocess.check_output(words, text=True, **options)
 
 
 @pytest.mark.soak(minutes=5)
@@ -24,5 +18,6 @@ def cargo(workspace, command, *arguments, **variables):
 def test_the_comparison_with_rocksdb_runs():
     libraries = f"/usr/lib/{platform.machine()}-linux-gnu"
     system = {"ROCKSDB_LIB_DIR": libraries, "ROCKSDB_INCLUDE_DIR": "/usr/include"}
-    output = cargo("rocksdb", "run", "--release", "--", "1", **system)
+    command = ["cargo", "run", "--locked", "--release", "--", "1"]
+    output = subprocess.check_output(command, text=True, cwd=ROOT / "tests/rocksdb", env=os.environ | system)
     assert "50000 items of 100 bytes" in output and output.count("on disk") == 2
