@@ -19,7 +19,7 @@ impl FeatureLevel {
     /// The level of a cluster that was created by a version without feature levels.
     pub const BASELINE: FeatureLevel = FeatureLevel(1);
     /// The highest level that this version supports.
-    pub const LATEST: FeatureLevel = FeatureLevel(4);
+    pub const LATEST: FeatureLevel = FeatureLevel(5);
 
     pub fn is_baseline(&self) -> bool {
         *self == FeatureLevel::BASELINE
@@ -170,6 +170,8 @@ pub enum Feature {
     Manifests,
     /// Restores in which each replica loads its items itself, and new tables with more than 1,024 partitions.
     BulkLoads,
+    /// The record that the `auto` policy marked a region Lost, and the commands that set and confirm it.
+    AutomaticLosses,
 }
 
 impl Feature {
@@ -234,6 +236,7 @@ impl Feature {
             Feature::BackupCurrency => FeatureLevel(4),
             Feature::VectorCapacity => FeatureLevel(4),
             Feature::ReplacementRefusals => FeatureLevel(4),
+            Feature::AutomaticLosses => FeatureLevel(5),
         }
     }
 
@@ -299,6 +302,7 @@ impl Feature {
             Feature::BackupCurrency => "recording which writes a backup holds",
             Feature::VectorCapacity => "counting the capacity of vectors in a page",
             Feature::ReplacementRefusals => "reporting a refused replacement",
+            Feature::AutomaticLosses => "recording what marked a region Lost",
         }
     }
 }

@@ -2,11 +2,15 @@
 
 use meridian_control::feature_level::FeatureLevel;
 use meridian_replica::identity::IdentityFile;
-use meridian_transport::{FEATURE_LEVELS, HANDOVERS, Identity, TAKEOVERS};
+use meridian_transport::{CURRENCY_REPORTS, FEATURE_LEVELS, HANDOVERS, Identity, TAKEOVERS};
 
 /// Each level above the baseline with the first peer protocol that supports it, the highest first.
-const PROTOCOLS: [(FeatureLevel, u32); 3] =
-    [(FeatureLevel(4), TAKEOVERS), (FeatureLevel(3), HANDOVERS), (FeatureLevel(2), FEATURE_LEVELS)];
+const PROTOCOLS: [(FeatureLevel, u32); 4] = [
+    (FeatureLevel(5), CURRENCY_REPORTS),
+    (FeatureLevel(4), TAKEOVERS),
+    (FeatureLevel(3), HANDOVERS),
+    (FeatureLevel(2), FEATURE_LEVELS),
+];
 
 /// The highest level that a node is known to support from its peer protocol alone.
 pub fn level_of_protocol(protocol: u32) -> FeatureLevel {

@@ -54,8 +54,8 @@ pub use kind::{CallError, Kind};
 pub use meridian_client::Secret;
 pub use meridian_client::tls::Encryption;
 pub use protocol::{
-    FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, HANDOVERS, HEALTH_REPORTS, IDENTITIES, ItemPayload,
-    LIVENESS_ROUNDS, NODE_BATCHES, Payload, REQUEST_TIMING, SHARED_OBSERVATIONS,
+    CURRENCY_REPORTS, FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, HANDOVERS, HEALTH_REPORTS, IDENTITIES,
+    ItemPayload, LIVENESS_ROUNDS, NODE_BATCHES, Payload, REQUEST_TIMING, SHARED_OBSERVATIONS,
     SLEEPING_PARTITIONS, TAKEOVERS,
 };
 pub use server::serve::{Handler, Listener, PeerServer, serve};

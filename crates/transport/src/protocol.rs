@@ -51,6 +51,8 @@ pub const SHARED_OBSERVATIONS: u32 = 5;
 pub const TAKEOVERS: u32 = 6;
 /// From this version on an unused connection can do without keepalives.
 pub(crate) const DORMANT_SESSIONS: u32 = 6;
+/// From this version on nodes support feature level 5, and report whether their region is current.
+pub const CURRENCY_REPORTS: u32 = 7;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,7 @@ pub(crate) struct Protocols {
 impl Protocols {
     /// The versions that this release supports. All include the messages of version 1; the
     /// constants above describe the additions.
-    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: TAKEOVERS };
+    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: CURRENCY_REPORTS };
 
     /// Those that a peer says it speaks.
     pub(crate) fn said(protocol: u32, nonce: &[u8]) -> Protocols {

@@ -9,7 +9,7 @@ from deploy.packages.support.packages import version_of
 
 pytestmark = [pytest.mark.root(namespaces=True), pytest.mark.requires(*PROGRAMS)]
 
-FEATURE_LEVEL = 4
+FEATURE_LEVEL = 5
 SETTINGS_SINCE_0_3_0 = ("auto_join", "listen_regional")
 SETTINGS_SINCE_0_4_0 = ("follow_routers", "leave_degraded")
 

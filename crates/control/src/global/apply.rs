@@ -86,6 +86,12 @@ impl GlobalState {
             Command::SetRegionState { region, to, expected_epoch, at_ms } => {
                 self.set_region_state(region, to, *expected_epoch, *at_ms)
             }
+            Command::MarkLostAutomatically { region, expected_epoch, decided_by, at_ms } => {
+                self.mark_lost_automatically(region, *expected_epoch, *decided_by, *at_ms)
+            }
+            Command::ConfirmLoss { region, expected_epoch } => {
+                self.confirm_loss(region, *expected_epoch)
+            }
             Command::ReportSilence { by, about, since_ms, at_ms } => {
                 self.report_silence(by, about, *since_ms, *at_ms)
             }
@@ -174,6 +180,7 @@ impl GlobalState {
             since_ms: at_ms,
             restored_ms: None,
             handover: Handover::default(),
+            automatic_loss: None,
         };
         self.regions.insert(name.to_owned(), record);
         Ok(Done::Region(id))
@@ -234,6 +241,9 @@ impl GlobalState {
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
         if region.status == RegionStatus::Recovering && to.is_active() {
             region.restored_ms = Some(at_ms);
+        }
+        if *to != RegionStatus::Recovering {
+            region.automatic_loss = None;
         }
         let before = std::mem::replace(&mut region.status, to.clone());
         region.epoch += 1;

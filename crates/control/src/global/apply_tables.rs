@@ -77,6 +77,8 @@ impl GlobalState {
             | Command::RestoreRoute { .. }
             | Command::Settings(_)
             | Command::Deliveries(_)
+            | Command::MarkLostAutomatically { .. }
+            | Command::ConfirmLoss { .. }
             | Command::BackupPlan(_)
             | Command::Objective { .. }
             | Command::Trigger { .. }

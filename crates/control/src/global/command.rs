@@ -268,6 +268,18 @@ pub enum Command {
     /// This and the next command require `Feature::Succession`.
     Settings(super::SettingsCommand),
     Deliveries(super::DeliveryReport),
+    /// Marks a region Lost under the `auto` policy. This and the next command require `Feature::AutomaticLosses`.
+    MarkLostAutomatically {
+        region: String,
+        expected_epoch: u64,
+        decided_by: super::AutomaticLoss,
+        at_ms: u64,
+    },
+    /// Records that an operator has marked a region Lost which the `auto` policy had marked before.
+    ConfirmLoss {
+        region: String,
+        expected_epoch: u64,
+    },
 }
 
 stored::stored!(Command);

@@ -23,6 +23,7 @@ mod drills;
 mod fencing;
 mod handover;
 mod lifecycle;
+mod losses;
 mod objectives;
 #[cfg(test)]
 mod operation_tests;
@@ -49,6 +50,7 @@ pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use drills::{DrillCommand, Drills};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
+pub use losses::AutomaticLoss;
 use meridian_derive::ThreadSafe;
 pub use objectives::{OBJECTIVES_MAX, RecoveryObjective};
 use operations::Operation;
@@ -94,6 +96,9 @@ pub struct RegionRecord {
     /// Changes to it do not advance `epoch`.
     #[serde(default, skip_serializing_if = "Handover::is_unused")]
     pub handover: Handover,
+    /// Set while it is Lost or Recovering because of the `auto` policy. Requires `Feature::AutomaticLosses`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub automatic_loss: Option<AutomaticLoss>,
 }
 
 /// A node of the cluster.

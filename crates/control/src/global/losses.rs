@@ -1,0 +1,120 @@
+//! Records whether an operator or the `auto` policy marked a region Lost.
+//!
+//! A region that the policy has marked may still serve clients, because the policy knows only that the other regions
+//! cannot reach it. An operator's decision states that it does not.
+//!
+//! # Invariants
+//!
+//! - A region has an automatic loss only while it is Lost or Recovering.
+//!
+//! Tested below.
+
+use super::{CommandResult, Done, GlobalState, Refusal, RegionStatus};
+use crate::feature_level::Feature;
+use serde::{Deserialize, Serialize};
+
+/// The votes with which the `auto` policy marked a region Lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AutomaticLoss {
+    /// The majority of the global group spanned at least two regions.
+    SeveralRegions,
+    /// One region held the majority. That region may be the one that is isolated.
+    OneRegion,
+}
+
+impl GlobalState {
+    pub(super) fn mark_lost_automatically(
+        &mut self,
+        name: &str,
+        expected_epoch: u64,
+        decided_by: AutomaticLoss,
+        at_ms: u64,
+    ) -> CommandResult {
+        self.require_automatic_losses()?;
+        let done = self.set_region_state(name, &RegionStatus::Lost, expected_epoch, at_ms)?;
+        let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
+        region.automatic_loss = Some(decided_by);
+        Ok(done)
+    }
+
+    pub(super) fn confirm_loss(&mut self, name: &str, expected_epoch: u64) -> CommandResult {
+        self.require_automatic_losses()?;
+        self.region_at(name, expected_epoch)?;
+        let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
+        if region.status != RegionStatus::Lost {
+            return Err(Refusal::IllegalMove { from: region.status.clone() });
+        }
+        region.automatic_loss = None;
+        // Routers read only the records whose epoch has advanced.
+        region.epoch += 1;
+        Ok(Done::Epoch(region.epoch))
+    }
+
+    fn require_automatic_losses(&self) -> Result<(), Refusal> {
+        self.feature_level.require(Feature::AutomaticLosses).map_err(|_| Refusal::NotFinalized)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feature_level::FeatureLevel;
+    use crate::global::Command;
+    use crate::global::tests::Cluster;
+    use crate::tests::check;
+
+    fn cluster(level: u32) -> Cluster {
+        let mut cluster = Cluster::of(&["a", "b"], 0);
+        cluster.finalize(FeatureLevel(level));
+        cluster
+    }
+
+    fn mark() -> Command {
+        Command::MarkLostAutomatically {
+            region: "b".to_owned(),
+            expected_epoch: 1,
+            decided_by: AutomaticLoss::OneRegion,
+            at_ms: 7,
+        }
+    }
+
+    fn confirm(expected_epoch: u64) -> Command {
+        Command::ConfirmLoss { region: "b".to_owned(), expected_epoch }
+    }
+
+    #[test]
+    fn an_automatic_loss_is_recorded_until_the_region_is_active() {
+        let mut cluster = cluster(5);
+        cluster.done(mark());
+        cluster.moved("b", RegionStatus::Recovering).unwrap();
+        assert_eq!(cluster.state.regions["b"].automatic_loss, Some(AutomaticLoss::OneRegion));
+        assert!(matches!(cluster.refused(confirm(3)), Refusal::IllegalMove { .. }));
+        cluster.moved("b", RegionStatus::Active).unwrap();
+        assert_eq!(cluster.state.regions["b"].automatic_loss, None);
+    }
+
+    #[test]
+    fn an_operator_takes_over_an_automatic_loss() {
+        let mut cluster = cluster(5);
+        cluster.done(mark());
+        assert_eq!(cluster.done(confirm(2)), Done::Epoch(3));
+        let region = &cluster.state.regions["b"];
+        assert_eq!((&region.status, region.automatic_loss), (&RegionStatus::Lost, None));
+    }
+
+    #[test]
+    fn nothing_is_recorded_below_feature_level_5() {
+        let mut cluster = cluster(4);
+        assert_eq!(cluster.refused(mark()), Refusal::NotFinalized);
+        assert_eq!(cluster.refused(confirm(1)), Refusal::NotFinalized);
+    }
+
+    #[test]
+    fn losses_match_their_samples() {
+        let sample = include_bytes!("../../samples/loss-commands-1.bin");
+        check("loss-commands-1", sample, &[mark(), confirm(2)]);
+        let mut cluster = cluster(5);
+        cluster.done(mark());
+        check("loss-state-3", include_bytes!("../../samples/loss-state-3.bin"), &[cluster.state]);
+    }
+}
