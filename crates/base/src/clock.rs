@@ -19,6 +19,11 @@ pub trait Clock: Send + Sync + 'static {
     }
 }
 
+/// Whether a timestamp is so far in the future that a clock has been set back, or is wrong.
+pub fn is_ahead_of_clock(timestamp_ms: u64, now_ms: u64) -> bool {
+    timestamp_ms > now_ms.saturating_add(crate::limits::CLOCK_STEP_MS_MIN)
+}
+
 /// The latest time that can be closed: one that is over on every clock of the region.
 pub fn closable_ms(now_ms: u64) -> u64 {
     now_ms.saturating_sub(CLOCK_APART_MS_MAX).saturating_sub(1)

@@ -24,7 +24,7 @@ pub mod panics;
 pub use async_recursion::async_recursion as boxed;
 pub use batching::BatchHistory;
 pub use change::{Cause, Change, Origin, Position, Received};
-pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms};
+pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms, is_ahead_of_clock};
 pub use hlc::{Hlc, Version, VersionVector};
 pub use ids::{
     BackupId, Founding, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId, Sequence,

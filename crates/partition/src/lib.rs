@@ -55,8 +55,8 @@ pub use header::{Birth, ByOrigin, Consumer, Freeze, Header, Held, LogPosition, M
 pub use indexes::index_batch::{IndexBatch, IndexEntry, entries_of_change, entry_of_stored};
 pub use layout::PartitionSpec;
 pub use logs::changes::{
-    ChangesPage, CopyFrom, CopyPage, Gap, ReadLimits, copy_page, has_parked_from, outgoing,
-    read_changes,
+    ChangesPage, CopyFrom, CopyPage, Gap, ReadLimits, copy_page, first_parked, has_parked_from,
+    outgoing, read_changes,
 };
 pub use logs::idempotency_tokens::{TokenPage, read_token_log};
 pub use record::{ChangeRecord, ConflictRecord, MissedWrite, StrandedOutcome, StrandedRecord};

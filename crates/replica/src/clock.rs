@@ -7,10 +7,11 @@
 //!
 //! Tested below.
 
-use meridian_base::Clock;
+use meridian_base::{Clock, is_ahead_of_clock};
 use meridian_runtime as rt;
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// A node's clock.
 pub struct NodeClock {
@@ -22,6 +23,26 @@ pub struct NodeClock {
     began_ms: AtomicU64,
     compared: AtomicBool,
     wrong: AtomicBool,
+    steps: Mutex<Steps>,
+}
+
+/// The latest steps of a node's time in each direction.
+#[derive(Default)]
+struct Steps {
+    skipped_ms: Range<u64>,
+    ambiguous_ms: Option<Range<u64>>,
+}
+
+impl Steps {
+    fn record(&mut self, before_ms: u64, after_ms: u64) {
+        if is_ahead_of_clock(after_ms, before_ms) {
+            self.skipped_ms = before_ms..after_ms;
+        } else if is_ahead_of_clock(before_ms, after_ms) {
+            let undoes_skip = self.skipped_ms.contains(&after_ms);
+            let from_ms = if undoes_skip { self.skipped_ms.start } else { after_ms };
+            self.ambiguous_ms = Some(from_ms..before_ms);
+        }
+    }
 }
 
 impl NodeClock {
@@ -34,6 +55,7 @@ impl NodeClock {
             fault_ms: AtomicI64::new(0),
             compared: AtomicBool::new(false),
             wrong: AtomicBool::new(false),
+            steps: Mutex::default(),
         }
     }
 
@@ -54,9 +76,18 @@ impl NodeClock {
 
     /// Moves it, ms.
     pub fn move_by(&self, ms: i64) {
+        let before_ms = self.now_ms();
+        let mut steps = self.steps.lock().expect("no holder panics");
+        steps.record(before_ms, before_ms.saturating_add_signed(ms));
         let moved = |began: u64| Some(began.saturating_add_signed(ms));
         // It always gives a value, so it never fails.
         let _ = self.began_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+    }
+
+    /// The times that the latest backward step has made ambiguous: those that the clock shows twice, and those that it
+    /// had skipped in the error that the step has corrected.
+    pub fn ambiguous_ms(&self) -> Option<Range<u64>> {
+        self.steps.lock().expect("no holder panics").ambiguous_ms.clone()
     }
 
     /// Notes that it was compared with others, and whether the wall clock was found to be wrong. True when
@@ -99,6 +130,18 @@ mod tests {
         fn now_ms(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
+    }
+
+    #[test]
+    fn a_backward_step_includes_the_skip_that_it_undoes() {
+        let mut steps = Steps::default();
+        steps.record(10_000, 70_000);
+        steps.record(75_000, 74_900);
+        assert_eq!(steps.ambiguous_ms, None);
+        steps.record(76_000, 16_000);
+        assert_eq!(steps.ambiguous_ms, Some(10_000..76_000));
+        steps.record(500_000, 440_000);
+        assert_eq!(steps.ambiguous_ms, Some(440_000..500_000));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 //! Tested by `cluster_tests/backup/currency.rs` of `meridian-node`.
 
 use crate::context::Replication;
-use meridian_base::boxed;
+use meridian_base::{boxed, is_ahead_of_clock};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_geo::ReceivedTimestamps;
@@ -29,7 +29,8 @@ impl Replication {
         let writers = writer.map_or(writers, |writer| vec![writer.id.number]);
         let (now_ms, deadline) = (self.options.clock.now_ms(), rt::now() + TIMEOUT);
         loop {
-            let heard = self.standing_in(own, table.id..=table.id).await.received_of(table.id);
+            let status = self.standing_in(own, table.id..=table.id).await;
+            let heard = status.received_of(table.id);
             let stored = table
                 .partitions
                 .iter()
@@ -40,7 +41,13 @@ impl Replication {
             );
             // A complete replica has what preceded its creation.
             let closed_ms = |writer: &u16| {
-                received.closed(*writer, &[], None).map_or(table.created_ms, |it| it.ms())
+                let closed_ms = received.closed(*writer, &[], None).map(|it| it.ms());
+                // A timestamp that is ahead of the clock does not tell when the missing writes were made.
+                let is_evidence = |ms: &u64| {
+                    !is_ahead_of_clock(*ms, self.options.clock.now_ms())
+                        && status.parked_delay_ms(table.id, *writer).is_none()
+                };
+                closed_ms.filter(is_evidence).unwrap_or(table.created_ms.min(now_ms))
             };
             let received_ms = writers.iter().map(closed_ms).min()?;
             if received_ms > now_ms || rt::now() >= deadline {

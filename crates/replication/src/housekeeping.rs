@@ -8,7 +8,7 @@
 
 use crate::context::Replication;
 use crate::regions::has_generations;
-use meridian_base::{Hlc, JobToken, Position, Received, TableId, Version};
+use meridian_base::{Hlc, JobToken, Position, Received, TableId, Version, is_ahead_of_clock};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::STREAM_KEPT_MS;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
@@ -265,8 +265,14 @@ impl Replication {
         let heard = self.regions.received_of(spec.table);
         let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
         let (start, end) = (spec.range.start.as_slice(), spec.range.end.as_deref());
+        let now_ms = self.options.clock.now_ms();
         self.regions.writers(spec.table).into_iter().try_fold(Hlc(u64::MAX), |upto, writer| {
-            Some(upto.min(received.closed(writer, start, end)?))
+            let closed = received.closed(writer, start, end)?;
+            // The writer's current writes have later versions, and are parked.
+            if is_ahead_of_clock(closed.ms(), now_ms) {
+                return None;
+            }
+            Some(upto.min(closed))
         })
     }
 

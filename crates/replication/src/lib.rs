@@ -10,7 +10,7 @@
 //!
 //! - Only a leader sends changes, and only those that originated in its own region.
 //! - No change is committed before the token records of the transactions that it depends on.
-//! - An acknowledgement is sent only once a quorum of every target partition has the changes.
+//! - An acknowledgement is sent only once a quorum of every target partition has merged the changes.
 //! - A closed version is announced to a region only after the initial copy to it is complete. A
 //!   region that has received one from every partition of a source has therefore finished its
 //!   backfill from that source.
@@ -27,6 +27,7 @@ pub mod global_tables;
 pub mod housekeeping;
 pub mod operations;
 mod other_receivers;
+mod parked;
 pub mod paused;
 pub mod progress;
 pub mod receive;

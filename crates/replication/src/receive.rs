@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A batch is acknowledged only when a quorum of every target partition has its part.
+//! - A batch is acknowledged only when a quorum of every target partition has merged its part. A parked
+//!   change has not been delivered.
 //! - The amount being committed concurrently is bounded. Senders wait for their acknowledgements,
 //!   which provides backpressure.
 
@@ -10,13 +11,14 @@ use crate::batch::{BatchAck, SequencedBatch, decode_bundle, encode_bundle};
 use crate::context::Replication;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_base::{Change, Hlc, NodeId, boxed};
+use meridian_base::{CLOCK_APART_MS_MAX, Change, Hlc, NodeId, boxed};
 use meridian_control::global::RegionStatus;
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::transact::{TokenRecord, Transact};
 use meridian_partition::{Link, Replicated};
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long a batch waits for the one before it, which a faster thread may have overtaken.
@@ -27,8 +29,8 @@ const REORDER_TIMEOUT: Duration = Duration::from_millis(500);
 struct Outcome {
     conflicts: u64,
     diverged: u64,
-    /// Some were not taken, because too many wait for their time.
-    refused: bool,
+    /// Some are not merged, because their versions are ahead of the leader's clock.
+    has_parked: bool,
 }
 
 /// Handles a batch from another region, or a bundle of them.
@@ -165,6 +167,33 @@ async fn commit(
     if batch.changes.is_empty() {
         return Ok(());
     }
+    if rt::is_planted(rt::Planted::ParkedChangeAcknowledged) {
+        return deliver(node, batch, link, late).await.map(drop);
+    }
+    node.hold_until_due(batch).await?;
+    if deliver(node, batch, link, late).await? == Delivery::Merged {
+        return Ok(());
+    }
+    // The clock of a partition's leader may be behind this node's.
+    rt::sleep(Duration::from_millis(CLOCK_APART_MS_MAX)).await;
+    match deliver(node, batch, link, late).await? {
+        Delivery::Merged => Ok(()),
+        Delivery::Parked => Err("the changes are ahead of a leader's clock".to_owned()),
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Delivery {
+    Merged,
+    Parked,
+}
+
+async fn deliver(
+    node: &Replication,
+    batch: &ReplicationBatch,
+    link: Option<Link>,
+    late: bool,
+) -> Result<Delivery, String> {
     let replication_progress = &node.regions.replication_progress;
     let _room = replication_progress.room.acquire().await.map_err(|e| e.to_string())?;
     let merge = |changes| ItemRequest::Replicate(changes, late, link);
@@ -186,10 +215,10 @@ async fn commit(
             "two writes have the same version but different contents; see the conflict log"
         );
     }
-    if outcomes.iter().any(|outcome| outcome.refused) {
-        return Err("too many changes with future timestamps are parked".into());
+    if outcomes.iter().any(|outcome| outcome.has_parked) {
+        return Ok(Delivery::Parked);
     }
-    Ok(())
+    Ok(Delivery::Merged)
 }
 
 fn summed(outcomes: &[Replicated]) -> Outcome {
@@ -197,7 +226,9 @@ fn summed(outcomes: &[Replicated]) -> Outcome {
     Outcome {
         conflicts: count(|o| o.conflict),
         diverged: count(|o| o.outcome == ReplicatedOutcome::Diverged),
-        refused: outcomes.iter().any(|o| o.outcome == ReplicatedOutcome::Refused),
+        has_parked: outcomes
+            .iter()
+            .any(|o| matches!(o.outcome, ReplicatedOutcome::Parked | ReplicatedOutcome::Refused)),
     }
 }
 

@@ -10,6 +10,7 @@
 
 use crate::announcements::Announcements;
 use crate::executions::Executions;
+use crate::parked::RejectedBatches;
 use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
 use crate::sleep::remote_partitions::Rosters;
@@ -120,6 +121,7 @@ pub struct Regions {
     pub pauses: Pauses,
     pub executions: Executions,
     pub(crate) announcements: Arc<Announcements>,
+    pub(crate) rejected_batches: RejectedBatches,
 }
 
 impl Regions {
@@ -131,6 +133,7 @@ impl Regions {
     ) -> Self {
         Regions {
             announcements: Arc::default(),
+            rejected_batches: RejectedBatches::default(),
             pauses: Pauses::new(own.clone(), global.clone()),
             own,
             hosting,

@@ -16,7 +16,8 @@ use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
 use meridian_replica::messages::regions::StrongStatus;
 use meridian_replica::messages::regions::{
-    Findings, LeaderStatus, ReceivedStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
+    Findings, LeaderStatus, ParkedStatus, ReceivedStatus, RegionsAnswer, RegionsRequest,
+    ReplicationStatus,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -56,6 +57,8 @@ pub struct RegionReplicationStatus {
     pub led: BTreeMap<PartitionId, LeaderStatus>,
     /// The replicas of strong partitions on the nodes that answered.
     pub strong: Vec<StrongStatus>,
+    /// The changes of other regions that it cannot merge yet.
+    pub parked: Vec<ParkedStatus>,
     heard: BTreeMap<(TableId, RegionId, PartitionId), (Received, u64)>,
 }
 
@@ -74,6 +77,7 @@ impl RegionReplicationStatus {
         }
         for replication_status in answers {
             whole.strong.extend(replication_status.strong);
+            whole.parked.extend(replication_status.parked);
             for led in replication_status.led {
                 let known = whole.led.get(&led.partition());
                 // Two nodes may both believe that they lead. The later term wins.
@@ -100,6 +104,12 @@ impl RegionReplicationStatus {
         let from = self.heard.range((table, RegionId::default(), PartitionId(0))..);
         let of_table = from.take_while(|((known, ..), _)| *known == table);
         of_table.map(|(_, (received, _))| received.clone()).collect()
+    }
+
+    /// The longest delay of the parked changes that a region sends to a table.
+    pub fn parked_delay_ms(&self, table: TableId, origin: u16) -> Option<u64> {
+        let parked = self.parked.iter().filter(|it| it.table == table.0 && it.origin == origin);
+        parked.map(|it| it.delay_ms).max()
     }
 
     /// Whether the leaders of a table, over its whole key space, have completed the backfill of a region and sent it
@@ -288,6 +298,7 @@ impl Replication {
         ReplicationStatus {
             heard: heard.collect(),
             strong: self.strong_status(tables),
+            parked: self.parked_here(),
             ..partitions
         }
     }

@@ -308,11 +308,11 @@ pub fn holders(node: &Replication, partition: &PartitionRecord) -> Vec<NodeId> {
     leader.into_iter().chain(others).collect()
 }
 
-/// How old what was announced last is; none for a time that has not come: the clock of where it was written
-/// is wrong, and nobody can tell.
-pub fn lag_ms(closed: Hlc, now_ms: u64) -> Option<u64> {
-    let is_possible = closed.ms() <= now_ms.saturating_add(CLOCK_AHEAD_MS_MAX);
-    is_possible.then(|| now_ms.saturating_sub(closed.ms()))
+/// The age of a closed timestamp. If it is ahead of the clock, the lag is the time for which the origin's next write
+/// would be parked.
+pub fn lag_ms(closed: Hlc, now_ms: u64) -> u64 {
+    let parked_ms = closed.ms().saturating_sub(now_ms.saturating_add(CLOCK_AHEAD_MS_MAX));
+    now_ms.saturating_sub(closed.ms()).max(parked_ms)
 }
 
 /// The lags that are shown, by table and origin region.
@@ -321,13 +321,16 @@ type Shown = BTreeMap<(TableId, u16), metrics::Gauge>;
 fn show_lag(node: &Replication, others: &OtherReceivers, shown: &mut Shown) {
     let now_ms = node.options.clock.now_ms();
     let asleep = node.regions.rosters.timestamps().into_iter();
-    let mut lags: Vec<_> = asleep.map(|(id, closed)| (id, lag_ms(closed, now_ms))).collect();
+    let mut lags: Vec<_> = asleep.map(|(id, closed)| (id, Some(lag_ms(closed, now_ms)))).collect();
     let awake = node.regions.replication_progress.heard(&ALL_TABLES);
     for heard in awake.iter().filter(|heard| heard.received.closed.0 > 0) {
         // Another node may hear it now, and only the partitions there are told.
         let is_known = heard.silent <= HEARD_AGE_MAX || !node.marks_to_notify(heard).is_empty();
-        let lag = lag_ms(newest(node, others, heard), now_ms).filter(|_| is_known);
+        let lag = if is_known { Some(lag_ms(newest(node, others, heard), now_ms)) } else { None };
         lags.push(((heard.table, heard.received.region.number), lag));
+    }
+    for parked in node.parked_here() {
+        lags.push(((TableId(parked.table), parked.origin), Some(parked.delay_ms)));
     }
     node.performance
         .record_lags(lags.iter().filter_map(|((_, origin), lag)| Some((*origin, (*lag)?))));

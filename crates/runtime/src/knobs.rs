@@ -86,6 +86,10 @@ pub enum Planted {
     UnfencedJobWrites,
     /// An item expires without waiting for the renewals of other regions.
     EarlyExpiry,
+    /// A change whose version is ahead of the clock is acknowledged before it is merged.
+    ParkedChangeAcknowledged,
+    /// The archive does not record the times that a step of the clocks has made ambiguous.
+    ClockStepUnrecorded,
     /// A read lease is renewed when a heartbeat is sent.
     LeaseWithoutQuorum,
     /// A read lease lasts for its full time although its term has ended.

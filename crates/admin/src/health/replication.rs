@@ -37,7 +37,7 @@ pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &
                 "regions",
             ),
             (_, None) => NextStep::admin(
-                "check their bandwidth and disks, and look for failing tasks",
+                "check their bandwidth, disks and clocks, and look for failing tasks",
                 "tasks",
             ),
         };

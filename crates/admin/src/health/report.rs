@@ -11,6 +11,7 @@ const NAMED_TABLES_MAX: usize = 3;
 pub enum Runbook {
     Archive,
     BackupPlans,
+    Clocks,
     Triggers,
     Degraded,
     Differences,
@@ -33,6 +34,7 @@ impl Runbook {
     pub fn page(self) -> &'static str {
         match self {
             Runbook::Archive | Runbook::BackupPlans => "backups",
+            Runbook::Clocks => "clocks",
             Runbook::Triggers => "triggers",
             Runbook::Degraded => "degraded",
             Runbook::Differences => "differences",

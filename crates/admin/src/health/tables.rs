@@ -1,7 +1,9 @@
-//! Tables that lack items or protections after the loss of a region, or lack their encryption key.
+//! Tables that lack items or protections after the loss of a region, lack their encryption key, or have versions
+//! that are ahead of the clock.
 
 use super::report::{NextStep, Report, Runbook};
 use crate::types::{ClusterStatus, TableFinding, TableFindingKind};
+use std::collections::BTreeMap;
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
     for TableFinding { region, table, kind, settings } in &status.table_findings {
@@ -58,5 +60,28 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
             ),
             _ => {}
         }
+    }
+    find_versions_ahead(status, report);
+}
+
+/// Each node reports its own replicas, so a table can have several findings. The latest time counts.
+fn find_versions_ahead(status: &ClusterStatus, report: &mut Report) {
+    let mut latest = BTreeMap::new();
+    for TableFinding { region, table, kind, settings } in &status.table_findings {
+        if *kind == TableFindingKind::VersionsAhead {
+            let known = latest.entry((table, region)).or_insert(settings);
+            *known = settings.max(*known);
+        }
+    }
+    for ((table, region), times) in latest {
+        let time = times.concat();
+        report.problem(
+            Runbook::Clocks,
+            format!(
+                "table {table} in {region} has versions that are ahead of the clock; its new writes are not \
+                 replicated or restorable until {time}"
+            ),
+            "check the clocks; if they are correct, wait until that time, or copy the items into a new table",
+        );
     }
 }

@@ -17,6 +17,7 @@ open_enum! {
         UncopiedSettings = "UncopiedSettings",
         MissingKey = "MissingKey",
         UnusedKey = "UnusedKey",
+        VersionsAhead = "VersionsAhead",
     }
 }
 

@@ -188,7 +188,12 @@ impl AdminBackend for Node {
             }
             AdminCall::TableDrop { table } => self.restores.table_drop(&table).await?.to_json(),
             AdminCall::TableForceDrop { table } => {
-                meridian_placement::deletions::force(&self.context, &table).await?.to_json()
+                match self.replication.discard_parked(&table).await? {
+                    Some(dropped) => dropped.to_json(),
+                    None => {
+                        meridian_placement::deletions::force(&self.context, &table).await?.to_json()
+                    }
+                }
             }
             AdminCall::TableSetRpo { table, limit } => {
                 table_set_rpo(self, &table, limit).await?.to_json()

@@ -136,7 +136,8 @@ pub(super) fn lags_in(node: &Node, replication_status: &RegionReplicationStatus)
         let received = replication_status.received_of(table);
         let closed = ReceivedTimestamps::new(&received).closed(region, &[], None);
         let closed = closed.filter(|closed| closed.0 > 0);
-        let lag_ms = closed.and_then(|closed| lag_ms(closed, now_ms));
+        let parked_ms = replication_status.parked_delay_ms(table, region);
+        let lag_ms = closed.map(|closed| lag_ms(closed, now_ms)).max(parked_ms);
         let (table, origin) = node.names(table, region);
         Lag { table, origin, target: node.options.region.clone(), lag_ms }
     });

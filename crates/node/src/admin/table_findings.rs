@@ -5,13 +5,16 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
     PromoteRequest, Promoted, TableFinding, TableFindingKind, WaiveRequest, Waived,
 };
+use meridian_base::{TableId, is_ahead_of_clock};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Expected, GlobalState};
 use meridian_control::region::{self, LocalChange, RegionState};
 use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::ReplicaStatus;
+use meridian_control::time::iso_label;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::partitions::table_keys::{KeyGap, key_gap};
+use std::collections::BTreeMap;
 
 fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
     settings.into_iter().map(|setting| setting.name().to_owned()).collect()
@@ -60,7 +63,32 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
             Some(KeyGap::Unconfirmed) | None => {}
         }
     }
+    for (table, newest_ms) in versions_ahead(node) {
+        if let Some(table) = state.table_by_id(table).filter(|table| table.index_of.is_none()) {
+            let time = format!("{}Z", iso_label(newest_ms));
+            add(state.name(), &table.name, TableFindingKind::VersionsAhead, vec![time]);
+        }
+    }
     findings
+}
+
+/// The newest timestamp of each table whose replicas on this node are ahead of the clock.
+fn versions_ahead(node: &Node) -> BTreeMap<TableId, u64> {
+    let awake = node.hosting.partitions().into_iter().map(|hosted| {
+        let header = hosted.replica.header();
+        (hosted.spec.table, header.last.ms().max(header.committed_ms))
+    });
+    let asleep = node.hosting.sleeping_partitions().into_iter();
+    let asleep = asleep.map(|sleeping| (sleeping.spec.table, sleeping.newest.ms()));
+    let now_ms = node.options.clock.now_ms();
+    let mut tables = BTreeMap::new();
+    for (table, newest_ms) in awake.chain(asleep) {
+        if is_ahead_of_clock(newest_ms, now_ms) {
+            let known = tables.entry(table).or_insert(newest_ms);
+            *known = newest_ms.max(*known);
+        }
+    }
+    tables
 }
 
 pub(super) async fn waive(

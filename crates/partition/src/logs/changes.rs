@@ -249,6 +249,19 @@ fn copied(
     })
 }
 
+/// The version of the parked change that is due first.
+pub fn first_parked(
+    engine: &dyn Engine,
+    partition: PartitionId,
+) -> Result<Option<meridian_base::Version>, PartitionError> {
+    let mut first = None;
+    engine.scan(layout::parked(partition), &mut |_, value| {
+        first = Some(ParkedChange::decode(value).map(|parked| parked.change.version));
+        Control::Break(())
+    })?;
+    first.transpose().map_err(PartitionError::corrupt("parked change"))
+}
+
 /// Whether a change that the region with this number wrote is parked. One that cannot be decoded counts as such.
 pub fn has_parked_from(
     engine: &dyn Engine,

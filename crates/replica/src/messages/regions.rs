@@ -184,6 +184,21 @@ pub struct ReplicationStatus {
     /// The tables that the catalog is deleting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleting: Vec<u64>,
+    /// The changes that it cannot merge yet. Absent before release 0.6.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parked: Vec<ParkedStatus>,
+}
+
+/// Changes of another region whose versions are ahead of the receiver's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedStatus {
+    pub table: u64,
+    /// The number of the region that sends them.
+    pub origin: u16,
+    /// The time from their first arrival until they are due.
+    pub delay_ms: u64,
+    /// The part of that time that has not passed yet.
+    pub remaining_ms: u64,
 }
 
 /// A replica of a strong partition.

@@ -1,11 +1,11 @@
 //! Holds the requests of traffic that has moved here while its earlier writes are parked.
 //!
-//! A parked change is acknowledged but invisible. An evacuation or the removal of a replica therefore completes while
-//! a request for that item would still read the older version, and a write would later be overwritten.
+//! A parked change is invisible, so a request for its item would read the older version, and a write would later be
+//! overwritten. Planned moves wait for parked changes, but a failover cannot.
 //!
 //! # Invariants
 //!
-//! - A leader's pipeline reports parked changes before it acknowledges them, and until their merge is applied.
+//! - A leader's pipeline reports parked changes before it responds to their batch, and until their merge is applied.
 //! - Continuous refusals end after [`HOLD_MAX`] until nothing is parked, because a clock can be far ahead.
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
@@ -53,6 +53,11 @@ impl ParkedHold {
 
     pub(crate) fn applies(&self) -> bool {
         !matches!(*self.state(), State::NothingParked | State::Overridden)
+    }
+
+    /// Whether this replica leads, and has parked changes.
+    pub fn has_parked(&self) -> bool {
+        !matches!(*self.state(), State::Unknown | State::NothingParked)
     }
 
     pub(crate) fn is_known(&self) -> bool {

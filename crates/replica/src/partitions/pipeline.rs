@@ -356,7 +356,8 @@ impl Pipeline {
             return first.refuse(Refused::NotLeader { hint });
         }
         self.batching.yield_for_batching().await;
-        self.options.evaluator.set_version_limit(self.options.rpo_gate.version_limit());
+        let version_limit = self.options.rpo_gate.version_limit_at(self.options.clock.now_ms());
+        self.options.evaluator.set_version_limit(version_limit);
         self.follow_feature_level();
         let mut next = Some(first);
         let (mut taken, mut full) = (0, false);

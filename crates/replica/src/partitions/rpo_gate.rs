@@ -9,6 +9,7 @@
 //! - An acknowledgement outlives a term and a sleep, because the other region still has those writes. The leader
 //!   stores it periodically, for its successors and its children.
 //! - Without a limit, the pipeline pays one atomic load per batch.
+//! - An acknowledged timestamp that is ahead of the clock counts only up to the clock, because later writes are parked.
 //!
 //! Tested below, by `cluster_tests/regions/rpo_limit.rs` of `meridian-node`, and by the cluster simulation.
 
@@ -120,6 +121,13 @@ impl RpoGate {
         (limit != UNLIMITED).then_some(Hlc(limit))
     }
 
+    /// The same, but at most the table's limit ahead of the clock. No other region could merge such a version in time.
+    pub fn version_limit_at(&self, now_ms: u64) -> Option<Hlc> {
+        let acknowledged = self.version_limit()?;
+        let limit = self.state().limit?;
+        Some(acknowledged.min(Hlc::from_ms(now_ms.saturating_add(limit.ms()))))
+    }
+
     pub fn set_limit(&self, limit: Option<RpoLimit>) {
         self.update(|state| {
             if std::mem::replace(&mut state.limit, limit) != limit {
@@ -201,6 +209,16 @@ mod tests {
         assert_eq!(limit_ms(), None);
         gate.set_peers(counting(&[2, 3]));
         assert_eq!(limit_ms(), Some(5_000));
+    }
+
+    #[tokio::test]
+    async fn an_acknowledgement_counts_only_up_to_the_clock() {
+        let gate = RpoGate::default();
+        gate.set_peers(counting(&[2]));
+        gate.set_limit(Some(RpoLimit::MIN));
+        gate.acknowledge(2, Hlc::from_ms(90_000));
+        assert_eq!(gate.version_limit_at(20_000), Some(Hlc::from_ms(25_000)));
+        assert_eq!(gate.version_limit_at(99_000), Some(Hlc::from_ms(95_000)));
     }
 
     #[tokio::test]

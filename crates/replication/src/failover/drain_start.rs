@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - A third region delays an evacuation, but cannot prevent it. A drain that starts without the proof is reported.
+//! - A third region delays an evacuation, but prevents it only with parked changes. A drain that starts without the proof is reported.
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
@@ -77,6 +77,12 @@ impl Replication {
                 break reason;
             }
         };
+        let parked = self.parked_changes().await;
+        if let Some(parked) =
+            parked.iter().find(|it| it.target == target && !it.involves_lost_region)
+        {
+            return Err(AdminError::Refused(format!("{region} cannot be evacuated: {parked}")));
+        }
         count("unproven").increment(1);
         tracing::warn!(region, reason, "the target of an evacuation is behind a third region");
         let warning = format!(

@@ -5,7 +5,8 @@
 //! - A region is Evacuated only when all its partitions are frozen and every other Active region
 //!   that has the table has acknowledged everything up to the freeze. With `keep_regional`, tables that the target
 //!   lacks are exempt and stay in service, until it has a complete replica. A repeated command proves those too.
-//! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
+//! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes,
+//!   but not while changes for the region are parked.
 
 use crate::context::Replication;
 use crate::executions::Execution;
@@ -14,6 +15,7 @@ use crate::failover::drain_proof::{
 };
 use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
 use crate::operations::take_over;
+use crate::parked::ParkedChanges;
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
@@ -34,11 +36,29 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(100);
 /// How long the region may take to catch up before the handover that undoes its drain.
 const UNDO_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks for parked changes during a drain.
+const PARKED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn timeout(partitions: usize) -> Duration {
     TIMEOUT + TIMEOUT_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
+}
+
+/// Whether a drain of the region, or its undoing, would wait for these changes.
+fn delays_drain(parked: &ParkedChanges, region: &str) -> bool {
+    parked.involves(region) && !parked.involves_lost_region
+}
+
+fn delays_undo(parked: &ParkedChanges, region: &str) -> bool {
+    parked.target == region && !parked.involves_lost_region
+}
+
+fn undo_refusal(region: &str, parked: &ParkedChanges) -> AdminError {
+    AdminError::Refused(format!(
+        "{region} stays Draining, because its return to service could lose updates: {parked}. To accept that loss, run \
+         `region fail {region}`"
+    ))
 }
 
 impl Replication {
@@ -110,6 +130,11 @@ impl Replication {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
+                if let Err(parked) = self.await_parked(|it| delays_drain(it, region)).await {
+                    return Err(AdminError::Refused(format!(
+                        "{region} cannot be evacuated: {parked}"
+                    )));
+                }
                 if known.status.is_active() && region != target {
                     moved_tables.extend(self.control.global_state().written_in(region, &target));
                 }
@@ -291,6 +316,8 @@ impl Replication {
                 known.status.name()
             )));
         }
+        let awaited = self.await_parked(|it| delays_undo(it, region)).await;
+        awaited.map_err(|parked| undo_refusal(region, &parked))?;
         let (mut epoch, execution) = (known.epoch, self.start_execution());
         execution.report("undoing the drain");
         if global.is_fenced() {
@@ -319,6 +346,10 @@ impl Replication {
         let (epoch, warning) = match handover {
             Ok(epoch) => (epoch, None),
             Err(HandoverError::Behind(reason) | HandoverError::Unproven(reason)) => {
+                let parked = self.parked_changes().await;
+                if let Some(parked) = parked.iter().find(|it| delays_undo(it, region)) {
+                    return Err(undo_refusal(region, parked));
+                }
                 let warning = report_unproven(region, &reason);
                 (self.move_region(region, RegionStatus::Active, epoch).await?, Some(warning))
             }
@@ -436,6 +467,7 @@ impl Replication {
     ) -> Result<(Vec<PartitionProof>, Vec<TableId>), AdminError> {
         let Drain { region, epoch, target, .. } = *drain;
         let (began, mut partitions) = (rt::now(), 0);
+        let mut check_parked_at = began + PARKED_CHECK_INTERVAL;
         loop {
             let global = self.control.global_state();
             if record(&global, region)?.epoch > epoch {
@@ -468,6 +500,12 @@ impl Replication {
             if let Some(pause) = self.pause_blocking(region) {
                 return Err(unavailable(pause.to_string()));
             }
+            if rt::now() >= check_parked_at {
+                let awaited =
+                    self.await_parked(|it| it.origin == region && !it.involves_lost_region);
+                awaited.await.map_err(unavailable)?;
+                check_parked_at = rt::now() + PARKED_CHECK_INTERVAL;
+            }
             partitions = replication_status.partitions.len().max(partitions);
             if began.elapsed() >= timeout(partitions) {
                 let missing = self.describe_unproved(region, missing).await;
@@ -486,9 +524,11 @@ pub async fn end_abandoned(node: &Replication) {
     let limit_ms = u64::try_from((limit + TIMEOUT / 2).as_millis()).unwrap_or(u64::MAX);
     let is_old = node.options.clock.now_ms() > known.since_ms.saturating_add(limit_ms);
     if is_old && matches!(known.status, RegionStatus::Draining { .. }) {
-        tracing::warn!("the evacuation lost its coordinator: the region is back in service");
-        if let Err(why) = node.undo_drain(own, known.epoch).await {
-            tracing::debug!(%why, "cannot end the drain yet");
+        match node.undo_drain(own, known.epoch).await {
+            Ok(_) => {
+                tracing::warn!("the evacuation lost its coordinator: the region is back in service")
+            }
+            Err(why) => tracing::debug!(%why, "cannot end the drain yet"),
         }
     }
 }

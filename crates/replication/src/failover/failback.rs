@@ -67,6 +67,15 @@ impl Replication {
             }
             rt::sleep(POLL_INTERVAL).await;
         }
+        let is_away = |name: &str| {
+            let global = self.control.global_state();
+            name != region && record(&global, name).is_ok_and(|it| it.status == RegionStatus::Lost)
+        };
+        let awaited = self
+            .await_parked(|it| it.involves(region) && !is_away(&it.origin) && !is_away(&it.target));
+        if let Err(parked) = awaited.await {
+            return Err(AdminError::Refused(format!("{region} cannot be restored: {parked}")));
+        }
         let (global, execution) = (self.control.global_state(), self.start_execution());
         let known = record(&global, region)?;
         let last = last_failback(&global, region);
@@ -356,6 +365,8 @@ impl Replication {
             };
             execution.report(format!("catching up: {missing}"));
             if rt::now() >= deadline {
+                let parked = self.parked_changes().await.into_iter().find(|it| it.involves(region));
+                let missing = parked.map_or(missing, |parked| parked.to_string());
                 return Err(unavailable(format!("{region} is still recovering: {missing}")));
             }
             // An unfinished transaction holds back a closed timestamp. A forced failback does not wait for it, so

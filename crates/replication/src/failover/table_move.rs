@@ -128,6 +128,19 @@ impl Replication {
         let execution = self.start_execution();
         let begin = self.begin_command(&execution, work.subject(), Work::Move(work.clone()));
         refused(Ok(global.rehearse(std::slice::from_ref(&begin))))?;
+        let is_moved = |table| {
+            work.tables
+                .iter()
+                .any(|name| global.tables().get(name).is_some_and(|it| it.table == table))
+        };
+        let awaited = self.await_parked(|it| {
+            is_moved(it.table)
+                && !it.involves_lost_region
+                && work.to.as_ref().is_none_or(|to| *to == it.target)
+        });
+        if let Err(parked) = awaited.await {
+            return Err(AdminError::Refused(format!("nothing was moved: {parked}")));
+        }
         if let Err(reason) = self.prove_move(global, work, None, CATCH_UP_TIMEOUT).await {
             return Err(AdminError::Refused(format!("nothing was moved: {reason}")));
         }

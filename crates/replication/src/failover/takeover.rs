@@ -8,6 +8,7 @@
 //! - The other regions' own clients are not held.
 //! - A source that has failed delays the takeover by at most [`TIMEOUT`]. Its last writes may then be overwritten, as in a
 //!   failover.
+//! - Parked changes of a source that responds postpone the takeover for as long as they are parked.
 //!
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `takeover`.
 
@@ -35,10 +36,22 @@ pub(crate) fn is_takeover(state: &RegionState, table: TableId, next: &GlobalSnap
         && next.replicas.get(state.name()) == Some(&ReplicaStatus::Active)
 }
 
-/// Returns once this region has every write that it has forwarded to these tables, or their sources have failed.
-pub(crate) async fn prove(node: &Replication, global: &GlobalState, tables: &[&TableRecord]) {
-    if tables.is_empty() || rt::is_planted(rt::Planted::TakeoverWithoutProof) {
-        return;
+/// The tables for which this region has parked changes.
+pub(crate) async fn postponed_tables(node: &Replication) -> BTreeSet<TableId> {
+    let mut parked = node.parked_changes().await;
+    parked.retain(|it| it.target == node.regions.own() && !it.involves_lost_region);
+    parked.into_iter().map(|it| it.table).collect()
+}
+
+/// Returns true once this region has every write that it has forwarded to these tables, or their sources have failed.
+/// Returns false if some of those writes are parked.
+pub(crate) async fn prove(
+    node: &Replication,
+    global: &GlobalState,
+    tables: &[&TableRecord],
+) -> bool {
+    if rt::is_planted(rt::Planted::TakeoverWithoutProof) {
+        return true;
     }
     let own = node.regions.own();
     let mut by_source: BTreeMap<String, BTreeMap<u64, u64>> = BTreeMap::new();
@@ -66,11 +79,14 @@ pub(crate) async fn prove(node: &Replication, global: &GlobalState, tables: &[&T
     if failures.is_empty() {
         count("proven").increment(1);
         tracing::info!(tables = ?names, "backfilled replicas take over their requests");
+    } else if !postponed_tables(node).await.is_disjoint(&ids) {
+        return false;
     } else {
         count("unproven").increment(1);
         tracing::warn!(event = "takeover_unproven", tables = ?names, reason = failures.join("; "),
             "backfilled replicas take over without a proof; the last forwarded writes may be overwritten");
     }
+    true
 }
 
 async fn delivered(

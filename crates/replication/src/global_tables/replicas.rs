@@ -142,12 +142,23 @@ async fn take_over(
     let steps = replica_steps(global, state, &Ripe::default(), node.options.clock.now_ms());
     let due =
         steps.into_iter().filter_map(|step| Some((takeover_of(&step, (global, state))?, step)));
-    let (tables, steps): (Vec<_>, Vec<_>) = due.unzip();
-    takeover::prove(node, global, &tables).await;
+    let mut due: Vec<_> = due.collect();
+    if due.is_empty() {
+        return false;
+    }
+    // The takeovers hold requests, so the other regions are asked only if this one has something parked.
+    if !node.standing_of(node.regions.own()).await.parked.is_empty() {
+        let postponed = takeover::postponed_tables(node).await;
+        due.retain(|(table, _)| !postponed.contains(&table.id));
+    }
+    let (tables, steps): (Vec<_>, Vec<_>) = due.into_iter().unzip();
+    if tables.is_empty() || !takeover::prove(node, global, &tables).await {
+        return false;
+    }
     for step in steps {
         carry_out(node, step, (global, state), term).await;
     }
-    !tables.is_empty()
+    true
 }
 
 fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionState) -> bool {
@@ -253,6 +264,7 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
         let has_delivered = |(_, source): &(&String, &RegionRecord)| {
             ReceivedTimestamps::new(&heard).closed(source.id.number, &[], None).is_some()
                 && !node.regions.pauses.is_paused(table.table, source.id.number)
+                && replication_status.parked_delay_ms(table.table, source.id.number).is_none()
         };
         if sources.is_empty() && global.has_takeovers() || !sources.iter().all(has_delivered) {
             continue;
@@ -315,7 +327,14 @@ async fn drained(node: &Replication, global: &GlobalState, state: &RegionState) 
             local.partitions.iter().map(|id| frozen_partition(*id, &replication_status, epoch));
         evacuated(&frozen.collect::<Vec<_>>(), &others).is_empty()
     };
-    going.into_iter().filter(|(table, _)| is_drained(table)).collect()
+    let mut proofs: Proofs = going.into_iter().filter(|(table, _)| is_drained(table)).collect();
+    if !proofs.is_empty() {
+        // Earlier releases acknowledged parked changes.
+        for parked in node.parked_changes().await.into_iter().filter(|it| it.origin == own) {
+            proofs.remove(&parked.table);
+        }
+    }
+    proofs
 }
 
 /// From the first of some tables to the last; none without any.

@@ -261,6 +261,9 @@ struct Stream<'f> {
     next: u64,
     /// True until the first answer of a chain: one batch finds out whether the region is there.
     is_probing: bool,
+    /// The end of the last probe with changes. A repeated probe does not grow: the receiver rejects a batch until its
+    /// newest version is due, so new writes could otherwise postpone the older ones indefinitely.
+    probe_end: Position,
     in_flight: FuturesOrdered<Sent<'f>>,
     saving: FuturesUnordered<Saved<'f>>,
     /// Held while changes are on their way.
@@ -280,6 +283,7 @@ impl<'f> Stream<'f> {
             chain: rt::random(),
             next: 0,
             is_probing: true,
+            probe_end: cursor,
             in_flight: FuturesOrdered::new(),
             saving: FuturesUnordered::new(),
             busy: None,
@@ -395,7 +399,7 @@ impl<'f> Stream<'f> {
                 // A deposed leader must not resend changes whose tombstones the receiver may have dropped since.
                 self.feed.hosted.barrier.pass().await.map_err(|e| e.to_string())?;
             }
-            let page = self.feed.hosted.read_after(after, read);
+            let page = self.feed.hosted.read_after(after, self.limit_probe(after, read));
             // The page may hold changes that were committed after a pause began.
             if self.feed.is_paused() {
                 self.feed.wait_while_paused().await;
@@ -415,6 +419,9 @@ impl<'f> Stream<'f> {
                 self.sender.skipped(upto);
                 continue;
             }
+            if self.is_probing {
+                self.probe_end = upto;
+            }
             self.send(after, upto, changes, tokens)?;
         }
         // Nothing fails where only that cannot be told: the partition may sleep while the region is away.
@@ -425,6 +432,14 @@ impl<'f> Stream<'f> {
             self.send(sent, sent, Vec::new(), Vec::new())?;
         }
         Ok(())
+    }
+
+    fn limit_probe(&self, after: Position, read: ReadLimits) -> ReadLimits {
+        if !self.is_probing || self.probe_end <= after {
+            return read;
+        }
+        let records = usize::try_from(self.probe_end.0 - after.0).unwrap_or(usize::MAX);
+        ReadLimits { records: records.min(read.records), ..read }
     }
 
     /// This partition's part of what the node may have on its way to the region.

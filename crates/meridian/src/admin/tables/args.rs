@@ -26,7 +26,8 @@ pub enum TableCommand {
     Drop {
         /// Name of the table.
         table: String,
-        /// End a DeleteTable that waits for unavailable partitions. A transaction may stay partial in other tables.
+        /// End a DeleteTable that waits for unavailable partitions or parked changes. A transaction may stay partial in
+        /// other tables, and the parked changes are lost.
         #[arg(long)]
         force: bool,
     },
