@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use criterion::{Criterion, criterion_group, criterion_main};
 use futures_util::FutureExt as _;
 use meridian_access::{Identity, Policy, User};
-use meridian_api::backups::point_in_time::{ArchivedTable, Restorable};
+use meridian_api::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
@@ -22,9 +22,9 @@ use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, Position, RegionId,
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, Command, ExportRecord,
-    ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange,
-    PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
+    ArchiveOwner, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, Command,
+    ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange,
+    LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition};
@@ -118,6 +118,15 @@ impl Backend for Nowhere {
         _: &TableRecord,
         _: Option<Duration>,
     ) -> Result<Option<Restorable>, BackendError> {
+        Err(NOT_HERE)
+    }
+
+    async fn ambiguous_period(
+        &self,
+        _: Option<ArchiveOwner>,
+        _: TableId,
+        _: u64,
+    ) -> Result<Option<AmbiguousPeriod>, BackendError> {
         Err(NOT_HERE)
     }
 

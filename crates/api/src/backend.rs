@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backups::point_in_time::{ArchivedTable, Restorable};
+use crate::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
 use crate::leader_hint::LeaderHint;
 use crate::streams::{StreamPage, StreamRead};
 use crate::timing::{FinishedRequest, RequestTiming};
@@ -23,9 +23,9 @@ use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, ExportRecord, ExportRequest,
-    ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange, RestoreSource,
-    TableRecord, TableSettings,
+    ArchiveOwner, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, ExportRecord,
+    ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange,
+    RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::TableDefinition;
@@ -303,6 +303,14 @@ pub trait Backend: Send + Sync {
         table: &TableRecord,
         within: Option<Duration>,
     ) -> Result<Option<Restorable>, BackendError>;
+
+    /// Returns the period around a time that the archive of `owner`, or else this region's, cannot resolve.
+    async fn ambiguous_period(
+        &self,
+        owner: Option<ArchiveOwner>,
+        table: TableId,
+        at_ms: u64,
+    ) -> Result<Option<AmbiguousPeriod>, BackendError>;
 
     /// Returns the newest table of that name of another region, as far as this region's object store
     /// has that region's archive; none where it has nothing of it.

@@ -13,7 +13,7 @@ use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
 use crate::workspace::{LoadTurns, MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
-use meridian_api::backups::point_in_time::Restorable;
+use meridian_api::backups::point_in_time::{AmbiguousPeriod, Restorable};
 use meridian_archive::{
     ArchiveError, ArchivedPartition, MasterKey, Prefix, Subject, TableMeta, base_min_after,
 };
@@ -358,6 +358,25 @@ impl Archive {
             latest_ms: range.latest_ms,
         });
         Ok(range.filter(|range| range.earliest_ms <= range.latest_ms))
+    }
+
+    /// The period around a time that a table's history cannot resolve. Without `owner`, it is this region's table.
+    #[boxed]
+    pub async fn ambiguous_period(
+        &self,
+        owner: Option<ArchiveOwner>,
+        table: TableId,
+        at_ms: u64,
+    ) -> Result<Option<AmbiguousPeriod>, BackendError> {
+        let objects = match owner {
+            Some(owner) => self.objects_in(owner, Subject::Table(table)),
+            None => self.objects_of(Subject::Table(table)),
+        };
+        let Some(objects) = objects else { return Ok(None) };
+        objects.ambiguous_period(at_ms).await.map_err(|why| {
+            tracing::warn!(table = table.0, %why, "the archive cannot be read");
+            BackendError::Internal
+        })
     }
 
     /// Like [`Archive::restorable`], but returns the last known times if the read fails or exceeds `timeout`.

@@ -1,7 +1,7 @@
 //! Runs a partition's archive tasks while this node is its leader.
 
 use crate::archive::Archive;
-use crate::archiving::archiver::Archiver;
+use crate::archiving::archiver::{Archiver, ClockSteps};
 use crate::archiving::log::LogWriter;
 use crate::backups::backup_writer::BackupWriter;
 use crate::restore::partition::{Interrupted, PartitionRestore};
@@ -119,7 +119,8 @@ impl ArchiveSupervisor {
         };
         let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
         let log = LogWriter { hosted: Arc::clone(&hosted), objects: Arc::clone(&objects) };
-        let task = Archiver { node, hosted, objects, log, recovery }.start();
+        let clock_steps = ClockSteps::default();
+        let task = Archiver { node, hosted, objects, log, recovery, clock_steps }.start();
         self.archiving = Some((purpose, task));
         true
     }

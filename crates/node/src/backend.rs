@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use meridian_api::backend::{
     Backend, BackendError, ChangeError, Consistency, LongWork, ReplicaChange, Size, TableSize,
 };
-use meridian_api::backups::point_in_time::{ArchivedTable, Restorable};
+use meridian_api::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
 use meridian_api::leader_hint::LeaderHint;
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::timing::{FinishedRequest, RequestTiming};
@@ -20,9 +20,10 @@ use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
-    BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord, BulkRequest,
-    Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId,
-    KinesisChange, LocalChange, Refusal, RegionState, RestoreSource, TableRecord, TableSettings,
+    ArchiveOwner, BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord,
+    BulkRequest, Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest,
+    IndexRecord, JobId, KinesisChange, LocalChange, Refusal, RegionState, RestoreSource,
+    TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
@@ -285,6 +286,15 @@ impl Backend for Node {
             Some(within) => self.archive.restorable_or_last(table, within).await,
             None => self.archive.restorable(table).await,
         }
+    }
+
+    async fn ambiguous_period(
+        &self,
+        owner: Option<ArchiveOwner>,
+        table: TableId,
+        at_ms: u64,
+    ) -> Result<Option<AmbiguousPeriod>, BackendError> {
+        self.archive.ambiguous_period(owner, table, at_ms).await
     }
 
     async fn archived_in(

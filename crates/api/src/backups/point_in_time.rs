@@ -6,12 +6,14 @@
 //!
 //! Tested below, by `point_in_time.txt` and by `api_tests/backups.rs` of `meridian-node`.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_base::TableId;
 use meridian_control::region::{ArchiveOwner, Recovery, TableRecord};
 use meridian_control::table::{TableDefinition, TableStatus};
+use meridian_control::time::iso_label;
 use meridian_wire::ApiError;
 use meridian_wire::json::Object;
 
@@ -31,6 +33,33 @@ pub struct Restorable {
     pub earliest_ms: u64,
     /// The latest, ms since the Unix epoch.
     pub latest_ms: u64,
+}
+
+/// Times that an archive cannot resolve, because the writes that were made then have later commit times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AmbiguousPeriod {
+    pub from_ms: u64,
+    /// The first time that can be resolved again.
+    pub until_ms: u64,
+}
+
+impl AmbiguousPeriod {
+    pub fn contains(self, at_ms: u64) -> bool {
+        (self.from_ms..self.until_ms).contains(&at_ms)
+    }
+}
+
+/// Why a time is refused.
+impl fmt::Display for AmbiguousPeriod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the clocks were set back, so the archive cannot tell when the writes between {}Z and {}Z were made; \
+             choose a time outside that period",
+            iso_label(self.from_ms),
+            iso_label(self.until_ms)
+        )
+    }
 }
 
 /// A table of another region, as that region's archive has it.

@@ -178,6 +178,7 @@ async fn check(
             table.name
         )));
     }
+    check_resolved(backend, table, scope, now_ms).await?;
     let asked_ms = match scope {
         ExportScope::Full { at_ms: None } => return Ok(()),
         ExportScope::Full { at_ms: Some(at_ms) } => at_ms,
@@ -190,6 +191,26 @@ async fn check(
         point_in_time::window(backend, table, recovery, None).await?.ok_or_else(unavailable)?;
     if second(asked_ms) < second(window.earliest_ms) {
         return Err(unavailable());
+    }
+    Ok(())
+}
+
+/// Refuses the times that a step of the clocks has made ambiguous.
+async fn check_resolved(
+    backend: &dyn Backend,
+    table: &TableRecord,
+    scope: ExportScope,
+    now_ms: u64,
+) -> Result<(), ApiError> {
+    let times_ms = match scope {
+        ExportScope::Full { at_ms } => vec![at_ms.unwrap_or(now_ms)],
+        ExportScope::Incremental { from_ms, to_ms, .. } => vec![from_ms, to_ms.unwrap_or(now_ms)],
+    };
+    for at_ms in times_ms {
+        // If the archive cannot be read now, the export itself makes this check.
+        if let Ok(Some(period)) = backend.ambiguous_period(None, table.id, at_ms).await {
+            return Err(invalid_time(format!("Export Time is invalid: {period}")));
+        }
     }
     Ok(())
 }

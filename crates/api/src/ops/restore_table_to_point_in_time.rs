@@ -118,6 +118,22 @@ impl Source {
         point_in_time::window(backend, table, recovery, None).await
     }
 
+    async fn check_resolved(&self, backend: &dyn Backend, at_ms: u64) -> Result<(), ApiError> {
+        let period = match self {
+            Source::Here(table) => backend.ambiguous_period(None, table.id, at_ms),
+            Source::Elsewhere(_, table) => {
+                backend.ambiguous_period(Some(table.owner.clone()), table.id, at_ms)
+            }
+        };
+        match period.await.map_err(crate::errors::backend)? {
+            Some(period) => Err(ApiError::InvalidRestoreTime(format!(
+                "RestoreDateTime '{}' cannot be restored: {period}",
+                date(at_ms)
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn restored_at(&self, context: &RequestContext, at_ms: u64) -> RestoreSource {
         let (owner, region, table) = match self {
             Source::Here(table) => (None, &context.region, table.id),
@@ -193,7 +209,12 @@ fn has_replica_in(table: &TableRecord, region: &str) -> bool {
 }
 
 async fn moment(source: &Source, backend: &dyn Backend, asked: &Asked) -> Result<u64, ApiError> {
-    let window = source.window(backend).await?.ok_or_else(|| {
+    let window = source.window(backend).await?;
+    // After the window, whose end is stored later than the periods that it covers.
+    if let Asked::At(at_ms) = asked {
+        source.check_resolved(backend, *at_ms).await?;
+    }
+    let window = window.ok_or_else(|| {
         ApiError::PointInTimeRecoveryUnavailable(format!(
             "The archive cannot bring back any time of table '{}' yet. Please retry later",
             source.name()

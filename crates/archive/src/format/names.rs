@@ -65,6 +65,8 @@ pub enum ObjectName {
     Pending { backup: BackupId, term: u64 },
     /// An empty marker: a history is being deleted since this time, so no backup may choose its objects.
     Deleting { at_ms: u64 },
+    /// An empty marker: the clocks were set back, so the writes from `from_ms` on may have commit times up to `until_ms`.
+    ClockStep { from_ms: u64, until_ms: u64 },
 }
 
 impl ObjectName {
@@ -100,6 +102,10 @@ impl ObjectName {
                 ObjectName::Pending { backup: BackupId(number(backup)?), term: number(term)? }
             }
             ["deleting", at_ms] => ObjectName::Deleting { at_ms: number(at_ms)? },
+            ["clock-steps", times] => {
+                let (from_ms, until_ms) = times.split_once('-')?;
+                ObjectName::ClockStep { from_ms: number(from_ms)?, until_ms: number(until_ms)? }
+            }
             [folder, "pins", ids] => {
                 let (backup, positions) = ids.split_once('-')?;
                 let (base, last) = positions.split_once('-')?;
@@ -158,7 +164,8 @@ impl ObjectName {
             | ObjectName::Bundle { .. }
             | ObjectName::Manifest
             | ObjectName::Pending { .. }
-            | ObjectName::Deleting { .. } => None,
+            | ObjectName::Deleting { .. }
+            | ObjectName::ClockStep { .. } => None,
             ObjectName::Log { partition, .. }
             | ObjectName::Pin { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
@@ -196,6 +203,9 @@ impl fmt::Display for ObjectName {
             }
             ObjectName::Pending { backup, term } => write!(f, "pending/{backup}-{term}"),
             ObjectName::Deleting { at_ms } => write!(f, "deleting/{at_ms:020}"),
+            ObjectName::ClockStep { from_ms, until_ms } => {
+                write!(f, "clock-steps/{from_ms:020}-{until_ms:020}")
+            }
             ObjectName::Sleeping { node, is_spare: true } => write!(f, "sleeping/spare/{}", node.0),
             ObjectName::Sleeping { node, is_spare: false } => write!(f, "sleeping/{}", node.0),
             ObjectName::Bundle { node, sequence } => write!(f, "bundles/{}/{sequence:020}", node.0),

@@ -186,7 +186,8 @@ pub fn expired(
         | ObjectName::Manifest
         | ObjectName::Pin { .. }
         | ObjectName::Pending { .. }
-        | ObjectName::Deleting { .. } => false,
+        | ObjectName::Deleting { .. }
+        | ObjectName::ClockStep { .. } => false,
     };
     names
         .iter()

@@ -12,9 +12,12 @@
 
 mod backups;
 mod bases;
+mod clock_steps;
 mod rollback;
 mod splits;
 mod tail;
+
+pub use clock_steps::ClockSteps;
 
 use crate::archive::Archive;
 use crate::archiving::description::Description;
@@ -61,6 +64,7 @@ pub struct Archiver {
     pub log: LogWriter,
     /// What is to be kept.
     pub recovery: Recovery,
+    pub clock_steps: ClockSteps,
 }
 
 /// True for a segment that holds changes after a position.
@@ -115,6 +119,7 @@ impl Archiver {
         let _parent = self.awaits_parent().then(|| self.pass_birth());
         loop {
             let attempt = async {
+                self.record_clock_step().await?;
                 let Some(seal) = self.hosted.replica.marks().seal.clone() else {
                     let Err(why) = self
                         .attempt(&report, &mut closed_ms, &mut next_base, &mut maintenance)
@@ -172,6 +177,7 @@ impl Archiver {
             self.describe(&mut described, false).await?;
             self.hosted.sleep_state.awake().await;
             let closed = self.hosted.close_commit_time().await?;
+            self.record_clock_step().await?;
             // Clocks that are set back take no time away that was offered, as long as nothing is written.
             let time_at = move |position: Position| {
                 let same = marked.filter(|(marked, _)| *marked == position);
@@ -226,7 +232,7 @@ impl Archiver {
                 maintenance.schedule_now();
             }
             maintenance.tick((&self.node, &self.objects), partition, saved, kept).await;
-            if is_done && maintenance.is_done() {
+            if is_done && maintenance.is_done() && !self.is_ahead_of_clock() {
                 busy = None;
             } else {
                 busy.get_or_insert_with(|| self.hosted.sleep_state.keep_awake());
@@ -427,6 +433,7 @@ impl Archiver {
     async fn measure_while_behind(&self, before_ms: u64) -> Infallible {
         loop {
             rt::sleep(MEASURE_INTERVAL).await;
+            self.detect_clock_step();
             self.measure(before_ms);
         }
     }

@@ -265,6 +265,7 @@ async fn delete_histories(
     let mut keys = Vec::new();
     if is_last {
         common.extend(objects.list("meta").await?);
+        common.extend(objects.clock_step_markers().await?);
         if listed.iter().all(|(.., is_unpinned)| *is_unpinned) {
             keys = objects.list("keys").await?;
         }

@@ -70,6 +70,13 @@ enum Times {
 }
 
 impl Times {
+    fn first_ms(self) -> u64 {
+        match self {
+            Times::Full { at_ms } => at_ms,
+            Times::Incremental { from_ms, .. } => from_ms,
+        }
+    }
+
     /// The latest moment that has to be archived.
     fn last_ms(self) -> u64 {
         match self {
@@ -179,7 +186,13 @@ impl Exporter {
         let asked = self.asked();
         let history = objects.history(asked.last_ms(), &KeyRange::full()).await?;
         let Some((meta, lineage)) = history else { return Ok(None) };
-        let Some(archived) = archived_times(objects, &lineage).await? else { return Ok(None) };
+        let archived = archived_times(objects, &lineage).await?;
+        for at_ms in [asked.first_ms(), asked.last_ms()] {
+            if let Some(period) = objects.ambiguous_period(at_ms).await? {
+                return Err(Stop::failed("InvalidExportTime", period.to_string()));
+            }
+        }
+        let Some(archived) = archived else { return Ok(None) };
         let times = self.moved(asked, archived.earliest_ms);
         Ok((times.last_ms() <= archived.latest_ms).then_some((times, meta, lineage)))
     }

@@ -14,6 +14,7 @@ pub fn note_damaged(why: &ArchiveError) {
 }
 
 mod bundles;
+mod clock_steps;
 mod keys;
 mod lineage;
 mod manifest;

@@ -260,8 +260,15 @@ pub async fn archived_times(
         }
     });
     let coverage = coverage.buffer_unordered(PARTITIONS_AT_ONCE).boxed().try_collect().await?;
-    let window = lineage.window(&coverage);
-    Ok(window.map(|(earliest_ms, latest_ms)| Restorable { earliest_ms, latest_ms }))
+    let Some((earliest_ms, mut latest_ms)) = lineage.window(&coverage) else { return Ok(None) };
+    // In this order: a marker is stored before the watermark that it qualifies.
+    if let Some(period) = objects.ambiguous_period(latest_ms).await? {
+        if period.from_ms <= earliest_ms {
+            return Ok(None);
+        }
+        latest_ms = period.from_ms - 1;
+    }
+    Ok(Some(Restorable { earliest_ms, latest_ms }))
 }
 
 async fn coverage(

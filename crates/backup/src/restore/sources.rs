@@ -163,6 +163,12 @@ impl Restores {
     ) -> Result<u64, RestoreError> {
         let latest = self.times_of(found).await;
         let Some(at_ms) = at_ms else { return latest.map(|times| times.latest_ms) };
+        if let Some(period) = found.objects.ambiguous_period(at_ms).await? {
+            let at = iso_label(at_ms);
+            return Err(RestoreError::TimeNotArchived(format!(
+                "`at`: {at}Z cannot be restored: {period}"
+            )));
+        }
         let contains = |times: &Restorable| (times.earliest_ms..=times.latest_ms).contains(&at_ms);
         let mut all = Vec::from_iter(latest.as_ref().ok().copied());
         if !all.iter().any(contains) && matches!(found.subject, Subject::Table(_)) {

@@ -17,7 +17,7 @@ use crate::bundles::queue::SealedSegment;
 use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
-use meridian_base::{PartitionId, TableId, boxed};
+use meridian_base::{PartitionId, TableId, boxed, is_ahead_of_clock};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_partition::Consumer;
@@ -156,7 +156,10 @@ impl WatermarkList {
         let admitted = self.admit().await;
         let mut moved = Vec::new();
         for one in archived(round) {
-            if let Some((_, mark)) = self.listed.0.get_mut(&one.spec.partition)
+            if is_ahead_of_clock(one.newest.ms(), round.closed_ms) {
+                // Its archiver must record that the clocks were set back.
+                self.node.hosting.want(one.spec.partition, true);
+            } else if let Some((_, mark)) = self.listed.0.get_mut(&one.spec.partition)
                 && mark.position == one.position
             {
                 mark.commit_ms = mark.commit_ms.max(round.closed_ms);

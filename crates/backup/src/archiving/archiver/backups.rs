@@ -6,7 +6,7 @@
 use super::{Archiver, Progress};
 use crate::archiving::description::Description;
 use crate::archiving::log::Interrupted;
-use meridian_base::BackupId;
+use meridian_base::{BackupId, is_ahead_of_clock};
 use meridian_control::region::{
     BackupCommand, BackupKind, BackupRecord, Command, ManifestStep, VerifiedHistory,
 };
@@ -61,7 +61,12 @@ impl Archiver {
         let of_system = |backup: &&BackupRecord| backup.kind == BackupKind::System;
         for backup in state.backups_under_way(self.hosted.spec.table).filter(of_system) {
             let BackupRecord { id, at_ms, .. } = backup;
-            let based_ms = progress.base.commit_ms;
+            let mut based_ms = progress.base.commit_ms;
+            let committed_ms = self.hosted.replica.header().committed_ms;
+            if is_ahead_of_clock(committed_ms, self.node.options.clock.now_ms()) {
+                // The last writes count only from that time, although they preceded the deletion.
+                based_ms = based_ms.max(committed_ms);
+            }
             if based_ms > *at_ms {
                 // The history begins only there, as where recovery was turned on just before.
                 let command =

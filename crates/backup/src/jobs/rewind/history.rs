@@ -61,6 +61,20 @@ impl History {
         loop {
             let window = node.restorable(table).await;
             let window = window.map_err(|_| Stop::again("cannot read the archive; see the log"))?;
+            // A rewind also reads the history up to the present, to find the items that have changed since.
+            for at_ms in [times.to_ms, times.until_ms, times.read_ms] {
+                let period = node.ambiguous_period(None, table.id, at_ms).await;
+                let period =
+                    period.map_err(|_| Stop::again("cannot read the archive; see the log"))?;
+                if let Some(period) = period {
+                    let message = format!(
+                        "a rewind of table {} needs its state at {}, but {period}, and start the rewind after its end",
+                        table.name,
+                        time(at_ms)
+                    );
+                    return Err(Stop::failed(STATE_UNKNOWN, message));
+                }
+            }
             let earliest_ms = window.map_or(recovery.since_ms, |it| it.earliest_ms);
             if earliest_ms > times.to_ms {
                 return Err(unknown(format!("its history begins at {}", time(earliest_ms))));
