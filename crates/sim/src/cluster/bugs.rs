@@ -131,6 +131,10 @@ pub const BUGS: &[Bug] = &[
         .violating("restore"),
     // Days never pass in a plan with the table `items`.
     bug("premature-deletion", Planted::PrematureDeletion, &[Event::DaysPass]).on_any_table(),
+    bug("parked-change-acknowledged", Planted::ParkedChangeAcknowledged, &[Event::AllClocksStep])
+        .violating("clock-steps"),
+    bug("clock-step-unrecorded", Planted::ClockStepUnrecorded, &[Event::AllClocksStep])
+        .violating("clock-steps"),
     bug("rpo-by-status", Planted::RpoByStatus, &[Event::RegionOutage])
         .bounded()
         .violating("rpo-limit"),

@@ -7,8 +7,8 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    backups, failback, jobs, nodes, procedures, regions, rpo_limit, setup, splits, triggers,
-    upgrade,
+    backups, clock_steps, failback, jobs, nodes, procedures, regions, rpo_limit, setup, splits,
+    triggers, upgrade,
 };
 use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::{Plan, When};
@@ -170,6 +170,7 @@ async fn scenario(world: Arc<World>) {
         world.journal.count(Event::CleanupFinished);
     }
     bounded(&world, "the comparison of replicas", contents::check_replicas(&world)).await;
+    bounded(&world, "the steps of all clocks", clock_steps::run(&world)).await;
     bounded(&world, "the passing of days", backups::retention::run(&world)).await;
     bounded(&world, "the sharing of objects", backups::sharing::run(&world)).await;
 }

@@ -5,6 +5,7 @@
 //! never happens, the run reports what it waits for as a violation of `liveness`.
 
 pub mod backups;
+pub mod clock_steps;
 pub mod failback;
 pub mod jobs;
 mod kept_table;

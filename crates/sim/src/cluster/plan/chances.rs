@@ -34,6 +34,7 @@ impl Plan {
             DaysPass => {
                 (self.idle_before_sleep.is_some() && level >= 3 && !has(ItemsTable), usual / 3)
             }
+            AllClocksStep => (level >= 3 && !has(DaysPass), usual / 2),
             Settings => (true, LIKELY),
             // Faults.
             ObjectsDamaged => (has(AccountsTable), usual),

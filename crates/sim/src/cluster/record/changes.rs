@@ -7,6 +7,7 @@
 //! - `closed-timestamps`: no write has a version at or below an announced closed timestamp.
 
 use crate::cluster::plan::Site;
+use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::unreplicated::{Exposure, FUTURE_GENERATION, Unreplicated};
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
@@ -138,7 +139,7 @@ impl Changes {
         }
     }
 
-    /// A change from the future is acknowledged before it has a change record.
+    /// A change from the future is stored before it has a change record.
     fn observe_parked(&self, site: Site, batch: &Batch) {
         let tag = layout::parked_key(PartitionId(0), Version::default(), &[]).first().copied();
         for op in &batch.ops {
@@ -204,6 +205,8 @@ impl Changes {
         });
         let lineage: Vec<PartitionId> = lineage.collect();
         let closed = lineage.iter().filter_map(|id| seen.closed.get(&(region, *id))).max();
+        // A new leader derives its predecessor's closed timestamps from its clock.
+        let closed = closed.filter(|_| !self.journal.has_occurred(Event::AllClocksSetBack));
         if let Some(closed) = closed.filter(|w| change.is_local && change.version.hlc <= **w) {
             let detail = format!(
                 "{site} wrote {} at {}, but had announced the closed timestamp {closed}",

@@ -83,6 +83,7 @@ events! {
         LargeItems
         Kinesis
         DaysPass
+        AllClocksStep
         Settings
         Observer
     }
@@ -210,6 +211,9 @@ events! {
         LogQuarantined
         NewIncarnation
         WrongClockDetected
+        AllClocksSetBack
+        CommitTimesAhead
+        AmbiguousTimeRefused
         LeadershipEvicted
         RegionDegraded
         SleepingTimestampClosed
@@ -304,6 +308,7 @@ pub const LOGGED: &[(&str, Event)] = &[
     ("event=\"region_marked_lost\"", Event::RegionLostAutomatically),
     ("event=\"replica_rebuilt\"", Event::ReplicaRebuilt),
     ("event=\"new_incarnation\"", Event::NewIncarnation),
+    ("event=\"commit_times_ahead\"", Event::CommitTimesAhead),
     ("event=\"wrong_clock\"", Event::WrongClockDetected),
     ("event=\"leadership_evicted\"", Event::LeadershipEvicted),
     ("event=\"region_degraded\"", Event::RegionDegraded),

@@ -124,6 +124,6 @@ pub fn increment(world: &World, table: &str, key: &str) -> Value {
     })
 }
 
-fn count_of(item: &Value) -> u64 {
+pub fn count_of(item: &Value) -> u64 {
     item["n"]["N"].as_str().map_or(0, |n| n.parse().expect("a counter is a whole number"))
 }

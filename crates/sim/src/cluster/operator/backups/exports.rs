@@ -57,7 +57,7 @@ impl Archivist {
         let arn = loop {
             match self.client.attempt(Operation::ExportTableToPointInTime, &body).await {
                 Ok(mut started) => break started["ExportDescription"]["ExportArn"].take(),
-                Err(Failure::Rejected(_)) if self.was_history_damaged => return None,
+                Err(Failure::Rejected(_)) if self.may_lack_history() => return None,
                 Err(failure) => self.operator.wait(format!("{body}: {failure:?}")).await,
             }
         };

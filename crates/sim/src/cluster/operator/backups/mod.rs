@@ -130,6 +130,11 @@ impl Archivist {
         }
     }
 
+    /// Whether a time that was offered may be refused: after damage, or if a node has led with a wrong clock.
+    fn may_lack_history(&self) -> bool {
+        self.was_history_damaged || self.world.journal.has_occurred(Event::CommitTimesAhead)
+    }
+
     fn has_level(&self, level: u32) -> bool {
         self.world.feature_level().0 >= level
     }

@@ -115,7 +115,7 @@ impl Archivist {
                 }
                 return true;
             }
-            if self.was_history_damaged && attempt >= ATTEMPTS_MAX {
+            if self.may_lack_history() && attempt >= ATTEMPTS_MAX {
                 break;
             }
             self.operator.wait(format!("{body}: {result:?}")).await;
@@ -149,7 +149,7 @@ impl Archivist {
             attempts += 1;
             match self.call(start.clone()).await {
                 Ok(started) => break decode::<RestoreJob>(&started).id,
-                Err(_) if self.was_history_damaged && attempts > ATTEMPTS_MAX => return None,
+                Err(_) if self.may_lack_history() && attempts > ATTEMPTS_MAX => return None,
                 Err(why) => self.operator.wait(why).await,
             }
         };
