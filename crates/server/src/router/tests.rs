@@ -155,6 +155,7 @@ struct FakeNode {
 
 impl FakeNode {
     async fn start(name: &str, address: &str) -> Self {
+        meridian_client::open_files::raise_limit();
         let deadline = Instant::now() + TIME;
         let listener = loop {
             match TcpListener::bind(address).await {

@@ -41,6 +41,7 @@ async fn start(words: &str) -> Running {
 
 impl Running {
     pub(super) async fn start(config: NodeConfig, kind: Kind) -> anyhow::Result<Self> {
+        meridian_client::open_files::raise_limit();
         let admin = Arc::new(AdminPort::open(&config, None).await?);
         Running::launch(config, kind, &admin).await
     }

@@ -35,6 +35,8 @@ pub struct Cluster {
 /// The only node of a region of its own, with its data in memory.
 pub fn options(id: u64, peer: String) -> NodeOptions {
     enable_log();
+    // The nodes of all concurrent tests share the limit of one process.
+    meridian_client::open_files::raise_limit();
     let options = Options {
         node: NodeId(id),
         region: format!("region-{id}"),
