@@ -3,8 +3,8 @@
 use crate::listener::HttpResponse;
 use crate::load_shedding::Exhausted;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{HeaderName, StatusCode};
+use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, HeaderName, Method, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use std::future::poll_fn;
@@ -15,6 +15,16 @@ use std::time::Duration;
 
 /// `x-amzn-requestid`, which every answer carries.
 pub(crate) static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+
+/// Whether a request for a health path asks for the health. HAProxy checks with OPTIONS by default, and only a CORS
+/// preflight names the method that will follow.
+pub(crate) fn is_health_check(method: &Method, headers: &HeaderMap) -> bool {
+    match *method {
+        Method::GET | Method::HEAD => true,
+        Method::OPTIONS => !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD),
+        _ => false,
+    }
+}
 
 /// An answer of one content type.
 pub fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> HttpResponse {

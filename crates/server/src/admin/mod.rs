@@ -20,7 +20,8 @@ mod route;
 mod tests;
 
 use crate::answers::{
-    BodyError, REQUEST_ID, RequestIds, answer, forget_body, json, read_body, readiness, text,
+    BodyError, REQUEST_ID, RequestIds, answer, forget_body, is_health_check, json, read_body,
+    readiness, text,
 };
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
@@ -522,12 +523,12 @@ impl Answer for AdminEdge {
         caller: Caller,
         standing: &Standing,
     ) -> HttpResponse {
-        let open = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_check = is_health_check(request.method(), request.headers());
         match request.uri().path() {
-            "/health/live" if open => text(StatusCode::OK, "live"),
-            "/health/ready" if open => self.health(self.backend.ready().await),
-            "/health/region" if open => self.health(self.backend.region_ready().await),
-            "/metrics" if open => {
+            "/health/live" if is_check => text(StatusCode::OK, "live"),
+            "/health/ready" if is_check => self.health(self.backend.ready().await),
+            "/health/region" if is_check => self.health(self.backend.region_ready().await),
+            "/metrics" if matches!(*request.method(), Method::GET | Method::HEAD) => {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
             }
             _ => self.act(request, caller, standing).await,

@@ -474,6 +474,9 @@ async fn a_black_hole_is_answered_first_and_shows_as_not_ready() {
             tokio::task::yield_now().await;
         }
         assert_eq!(running.page("/health/ready").await.0, if on { 503 } else { 200 });
+        let check = http::Request::options("/health/ready").body(Default::default()).unwrap();
+        let endpoint = meridian_client::http::Endpoint::new(running.server.local().to_string());
+        assert_eq!(endpoint.call(check, TIME).await.unwrap().status(), if on { 503 } else { 200 });
     }
     let wrong = client.post("/admin/blackhole", &json!({})).await;
     assert_eq!(refusal(wrong).0, 400);

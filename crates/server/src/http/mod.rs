@@ -20,7 +20,8 @@ mod terraform;
 mod tests;
 
 use crate::answers::{
-    BodyError, REQUEST_ID, RequestBody, RequestIds, answer, forget_body, read_body, readiness, text,
+    BodyError, REQUEST_ID, RequestBody, RequestIds, answer, forget_body, is_health_check,
+    read_body, readiness, text,
 };
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
@@ -405,6 +406,12 @@ impl DynamoEdge {
         let mut response = match head.method {
             _ if is_api_call => self.operation(&head, body, origin, standing, &id).await,
             Method::GET | Method::HEAD => Box::pin(self.get(&head)).await,
+            Method::OPTIONS
+                if head.uri.path().starts_with("/health")
+                    && is_health_check(&head.method, &head.headers) =>
+            {
+                Box::pin(self.get(&head)).await
+            }
             Method::OPTIONS => preflight(&head.headers),
             _ => unknown_operation(),
         };

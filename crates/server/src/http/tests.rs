@@ -254,6 +254,14 @@ async fn other_methods_and_paths() {
     let probed = endpoint.call(probe, Duration::from_secs(20)).await.unwrap();
     assert_eq!(probed.headers()["x-meridian-health"], "verdict=healthy, degraded=3200");
     assert_eq!(ask(Method::OPTIONS, "/").await.0, 200);
+    for (path, status) in [("/health/live", 200), ("/health/ready", 503), ("/health/region", 503)] {
+        assert_eq!(ask(Method::OPTIONS, path).await.0, status, "{path}");
+        let preflight = Request::options(path).header("access-control-request-method", "GET");
+        let preflight = preflight.body(Full::default()).unwrap();
+        let response = endpoint.call(preflight, Duration::from_secs(20)).await.unwrap();
+        assert_eq!(response.status(), 200, "{path}");
+        assert_eq!(response.headers()["access-control-allow-methods"], "POST, GET");
+    }
     let unknown = (404, "<UnknownOperationException/>\n".to_owned());
     assert_eq!(ask(Method::PUT, "/").await, unknown);
     assert_eq!(ask(Method::POST, "/").await, (400, " 0".to_owned()));

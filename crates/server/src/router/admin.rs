@@ -3,7 +3,7 @@
 use super::Shared;
 use super::node::Node;
 use crate::admin::{Guard, error, read_json, unknown_route};
-use crate::answers::{answer, json, text};
+use crate::answers::{answer, is_health_check, json, text};
 use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use crate::metering::MetricsPage;
 use http::{Method, Request, StatusCode};
@@ -124,9 +124,10 @@ impl Answer for RouterAdmin {
         standing: &Standing,
     ) -> HttpResponse {
         let path = request.uri().path().to_owned();
+        let is_check = is_health_check(request.method(), request.headers());
         match (request.method(), path.as_str()) {
-            (&Method::GET, "/health/live") => text(StatusCode::OK, "live"),
-            (&Method::GET, "/health/ready") => self.ready(),
+            (_, "/health/live") if is_check => text(StatusCode::OK, "live"),
+            (_, "/health/ready") if is_check => self.ready(),
             (&Method::GET, "/metrics") => {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics())
             }

@@ -6,7 +6,7 @@ use super::forward::{NoAnswer, forward};
 use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
 use super::{Shared, streams};
-use crate::answers::{REQUEST_ID, RequestBody, RequestIds, read_body, text};
+use crate::answers::{REQUEST_ID, RequestBody, RequestIds, is_health_check, read_body, text};
 use crate::http::{JSON_1_0, LEADER, Protocol, TARGET, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::load_shedding::{self, RequestMemory};
@@ -14,7 +14,7 @@ use crate::origin::Origin;
 use crate::traces::Sampler;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use meridian_api::trace::Attribute;
@@ -226,7 +226,7 @@ impl Answer for ClientListener {
         caller: Caller,
         standing: &Standing,
     ) -> HttpResponse {
-        let read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let read = is_health_check(request.method(), request.headers());
         match request.uri().path() {
             "/health/live" if read => text(StatusCode::OK, "live"),
             "/health/ready" if read => {

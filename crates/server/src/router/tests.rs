@@ -426,3 +426,21 @@ async fn nodes_that_come_and_go_are_followed() {
     world.until(|status| status["nodes"].as_array().unwrap().len() == 4).await;
     world.router.stop(Duration::ZERO).await;
 }
+
+#[tokio::test]
+async fn a_health_check_with_options_reports_the_health_on_both_listeners() {
+    let mut world = World::start(tolerate_pauses).await;
+    let listeners = [world.router.local(), world.router.local_admin()];
+    let check = async |listener: SocketAddr| {
+        let request = Request::options("/health/ready").body(Full::default()).unwrap();
+        Endpoint::new(listener.to_string()).call(request, TIME).await.unwrap().status()
+    };
+    for listener in listeners {
+        assert_eq!(check(listener).await, StatusCode::OK);
+    }
+    world.nodes.clear();
+    world.until(|s| s["nodes"].as_array().unwrap().iter().all(|n| n["healthy"] == false)).await;
+    for listener in listeners {
+        assert_eq!(check(listener).await, StatusCode::SERVICE_UNAVAILABLE);
+    }
+}
