@@ -70,6 +70,21 @@ pub enum NoAnswer {
     Unknown(io::Error),
 }
 
+/// When the latest part of a response arrived. Clones share that time.
+#[derive(Debug, Clone, Default)]
+pub struct Progress(Arc<Mutex<Option<Instant>>>);
+
+impl Progress {
+    /// `None` until the response has begun.
+    pub fn latest(&self) -> Option<Instant> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+}
+
 /// A connection that speaks HTTP/1.1.
 pub struct Connection(SendRequest<Full<Bytes>>);
 
@@ -210,7 +225,7 @@ impl Endpoint {
             Connection::over(stream).await
         };
         let is_out = AtomicBool::new(false);
-        match timeout(time, self.call_over(connect, request, &is_out)).await {
+        match timeout(time, self.call_over(connect, request, &is_out, None)).await {
             Ok(Ok(response)) => {
                 let checked = self.route.as_ref().map(|it| it.check(response.status().as_u16()));
                 checked.transpose().map(|_| response).map_err(NoAnswer::Unknown)
@@ -229,6 +244,7 @@ impl Endpoint {
         connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
         mut request: Request<Full<Bytes>>,
         is_out: &AtomicBool,
+        progress: Option<&Progress>,
     ) -> Result<Response<Bytes>, NoAnswer> {
         let connect_deadline = Instant::now() + CONNECT_TIMEOUT;
         let mut begun = None;
@@ -236,7 +252,7 @@ impl Endpoint {
             if let Some(kept) = self.pool.kept() {
                 // Somebody else may connect meanwhile.
                 begun = None;
-                match self.exchange(kept, request, is_out).await {
+                match self.exchange(kept, request, is_out, progress).await {
                     Ok(ended) => return ended,
                     Err(unsent) => request = unsent,
                 }
@@ -262,7 +278,7 @@ impl Endpoint {
         });
         let connection = told.await.unwrap_or_else(|_| Err(io::Error::other("connecting ended")));
         let connection = connection.map_err(NoAnswer::NotSent)?;
-        self.exchange(connection, request, is_out).await.unwrap_or_else(|_unsent| {
+        self.exchange(connection, request, is_out, progress).await.unwrap_or_else(|_unsent| {
             Err(NoAnswer::NotSent(io::Error::other(
                 "the connection was closed before the request was sent",
             )))
@@ -274,9 +290,10 @@ impl Endpoint {
         connection: Connection,
         request: Request<Full<Bytes>>,
         is_out: &AtomicBool,
+        progress: Option<&Progress>,
     ) -> Exchanged {
         is_out.store(true, Ordering::Relaxed);
-        let going = exchange(Arc::clone(&self.pool), connection, request);
+        let going = exchange(Arc::clone(&self.pool), connection, request, progress.cloned());
         let ended = Exchange { going: Some(Box::pin(going)), unwanted: &self.unwanted }.await;
         is_out.store(ended.is_ok(), Ordering::Relaxed);
         ended
@@ -307,6 +324,7 @@ async fn exchange(
     pool: Arc<Pool>,
     mut connection: Connection,
     request: Request<Full<Bytes>>,
+    progress: Option<Progress>,
 ) -> Exchanged {
     let answer = match connection.0.try_send_request(request).await {
         Ok(answer) => answer,
@@ -318,6 +336,12 @@ async fn exchange(
         }
     };
     let (head, body) = answer.into_parts();
+    let body = body.map_frame(move |frame| {
+        if let Some(progress) = &progress {
+            progress.record();
+        }
+        frame
+    });
     Ok(match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
         Ok(body) => {
             pool.keep(connection);
@@ -435,7 +459,7 @@ mod tests {
         endpoint: &Endpoint,
         connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
     ) -> Result<Response<Bytes>, NoAnswer> {
-        endpoint.call_over(connect, Request::default(), &AtomicBool::new(false)).await
+        endpoint.call_over(connect, Request::default(), &AtomicBool::new(false), None).await
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A write is sent at most once: after [`SendError::Unknown`] or a timeout it is not repeated.
+//! - A write is sent at most once: after a broken connection or a timeout it is not repeated.
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A request that a node asks the router to hold had no effect, and is resent until its deadline.
 //! - A pinned request reaches no other region than its own.
@@ -10,6 +10,7 @@
 //!   goes to that region again.
 //! - During a hold, only eventually consistent reads reach the region that has taken over.
 
+mod attempts;
 pub(super) mod resend;
 
 use super::node::Node;
@@ -18,25 +19,16 @@ use super::regional::{self, Route};
 use super::tables::{self, Elsewhere, TableUnavailable};
 use super::{Course, Shared, handover, table_routes};
 use crate::http::{FENCING, LEADER, Protocol, RESEND_TO, target};
-use crate::write_expiry::EXPIRED;
+use attempts::{Attempt, Outgoing};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use meridian_api::leader_hint::{LeaderHint, LeaderRequest};
 use meridian_base::NodeId;
-use meridian_client::http::NoAnswer as SendError;
 use meridian_wire::{ApiError, Operation};
-use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-
-/// How long a read waits for one node before it is tried at another, beyond the delay.
-const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// A write may take at least this long to reach its node, which includes the handshakes of a new connection.
-const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// Backoff before unresponsive nodes are retried.
 const ROUND_BACKOFF: Duration = Duration::from_millis(20);
@@ -60,14 +52,6 @@ fn is_resendable(answer: &Response<Bytes>) -> bool {
 
 fn is_redirect(answer: &Response<Bytes>) -> bool {
     table_routes::redirect_of(answer).is_some()
-}
-
-/// How one attempt ended.
-enum Attempt {
-    Answer(Response<Bytes>),
-    NotSent,
-    /// Sent, and no answer.
-    Silent,
 }
 
 /// Passes a request on to the region of its route, within its time. Returns the position of the
@@ -161,7 +145,10 @@ pub(super) async fn forward(
             home = Some(home_of(elsewhere)?);
             continue;
         }
-        match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
+        let outgoing = Outgoing { shared, route, head, body: &body, deadline };
+        let attempt =
+            if read { outgoing.read(&node, &tried).await } else { outgoing.write(&node).await };
+        match attempt {
             Attempt::Answer(answer) if !is_redirected && is_redirect(&answer) => {
                 redirect = table_routes::redirect(shared, head, &answer)
                     .filter(|detour| !lacking.contains(&detour.region));
@@ -240,58 +227,5 @@ fn home_of(elsewhere: Elsewhere) -> Result<usize, NoAnswer> {
     match elsewhere {
         Elsewhere::Home(region) => Ok(region),
         Elsewhere::Unavailable(error) => Err(NoAnswer::Table(error)),
-    }
-}
-
-async fn attempt(
-    shared: &Shared,
-    node: &Arc<Node>,
-    route: Route,
-    head: &Parts,
-    body: Bytes,
-    (read, deadline): (bool, Instant),
-) -> Attempt {
-    let mut course = shared.course.subscribe();
-    let region_gone = course.wait_for(|c: &Course| c.gone == Some(node.region));
-    let attempt_deadline = Instant::now() + READ_ATTEMPT_TIMEOUT + shared.config.latency;
-    // A search is not paginated, and would take as long at the next node.
-    let is_search = || {
-        head.headers
-            .get("x-amz-target")
-            .is_some_and(|it| it.as_bytes().ends_with(b".SearchVectors"))
-    };
-    let until = if read && !is_search() { deadline.min(attempt_deadline) } else { deadline };
-    let is_out = AtomicBool::new(false);
-    // A write that is delayed for longer may arrive after a failover.
-    let delay_max = shared.config.leave_after.max(WRITE_DELAY_MIN);
-    let expires = (!read).then(|| shared.since_begin() + delay_max);
-    let sending = timeout_at(until, node.send(head, body, expires, &is_out));
-    let ended = tokio::select! {
-        biased;
-        sent = sending => match sent {
-            Ok(Ok(answer)) if answer.headers().contains_key(&EXPIRED) => Attempt::NotSent,
-            Ok(Ok(answer)) => {
-                // An overloaded node can miss its probes while it still serves requests.
-                if answer.status().is_success() && !node.is_healthy() {
-                    shared.choice().answered(node.region, shared.since_begin());
-                }
-                Attempt::Answer(answer)
-            }
-            Ok(Err(SendError::NotSent(error))) => {
-                // It may be well and have too many requests waiting for a connection, or handshakes: probes tell.
-                if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
-                    node.fail("cannot connect");
-                }
-                Attempt::NotSent
-            }
-            Ok(Err(SendError::Unknown(_))) | Err(_) => Attempt::Silent,
-        },
-        // `gone` stays set after the region has come back, which a pinned request may already use.
-        _ = region_gone, if route == Route::Current => Attempt::Silent,
-        () = node.fell.notified(), if read => Attempt::Silent,
-    };
-    match ended {
-        Attempt::Silent if !is_out.load(Ordering::Relaxed) => Attempt::NotSent,
-        ended => ended,
     }
 }

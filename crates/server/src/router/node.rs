@@ -13,7 +13,7 @@ use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
 use meridian_base::NodeId;
-use meridian_client::http::{Connection, Endpoint, HANDSHAKES_MAX, NoAnswer};
+use meridian_client::http::{Connection, Endpoint, HANDSHAKES_MAX, NoAnswer, Progress};
 use meridian_client::tls::{Encryption, Trust};
 use meridian_transport::DelayedIo;
 use std::io;
@@ -204,6 +204,7 @@ impl Node {
         body: Bytes,
         expires: Option<Duration>,
         is_out: &AtomicBool,
+        progress: Option<&Progress>,
     ) -> Result<Response<Bytes>, NoAnswer> {
         let mut request = Request::new(body);
         request.method_mut().clone_from(&head.method);
@@ -218,7 +219,8 @@ impl Node {
             let result = simulation.send(self.address.as_str(), request, is_out).await;
             return result.map_err(|error| no_answer(error, is_out));
         }
-        self.endpoint.call_over(Arc::clone(self).connect(), request.map(Full::new), is_out).await
+        let request = request.map(Full::new);
+        self.endpoint.call_over(Arc::clone(self).connect(), request, is_out, progress).await
     }
 
     /// Asks for a page, by the path that requests take.
@@ -232,7 +234,7 @@ impl Node {
             let result = simulation.send(self.address.as_str(), request, &is_out).await;
             return result.map_err(|error| no_answer(error, &is_out));
         }
-        self.probed.call_over(Arc::clone(self).connect(), request, &is_out).await
+        self.probed.call_over(Arc::clone(self).connect(), request, &is_out, None).await
     }
 
     /// Connects over TLS, or without it where that is wanted, or where it is optional and the node does not agree.

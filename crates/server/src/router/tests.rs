@@ -4,6 +4,7 @@ mod degraded;
 mod fast_failover;
 mod handover;
 mod leaders;
+mod long_reads;
 mod owners;
 mod regional;
 mod resend;
@@ -47,6 +48,7 @@ struct Script {
     probe_gate: tokio::sync::Mutex<()>,
     request_gate: tokio::sync::Mutex<()>,
     probe_delay_ms: AtomicU64,
+    request_delay_ms: AtomicU64,
     /// Refuses its next request as expired.
     expires: std::sync::atomic::AtomicBool,
     records: Mutex<Value>,
@@ -110,6 +112,9 @@ impl Answer for Script {
         let read = target.as_deref() == Some("D.GetItem");
         if read { &self.reads } else { &self.writes }.fetch_add(1, Ordering::SeqCst);
         drop(self.request_gate.lock().await);
+        if let delay_ms @ 1.. = self.request_delay_ms.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        }
         if self.mute.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }

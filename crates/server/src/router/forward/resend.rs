@@ -9,7 +9,8 @@
 //!
 //! Tested by `router/tests/resend.rs`.
 
-use super::{Attempt, NoAnswer, Route, Shared, attempt};
+use super::attempts::{Attempt, Outgoing};
+use super::{NoAnswer, Route, Shared};
 use crate::http::RESEND_TO;
 use crate::router::tables::is_not_found;
 use bytes::Bytes;
@@ -39,7 +40,8 @@ pub(super) async fn elsewhere(
         let Some(node) = regions.find_map(|region| shared.pick(region, &tried)) else { break };
         // Pinned, because an earlier failover from that region does not concern this request.
         let route = Route::Pinned(node.region);
-        match attempt(shared, &node, route, head, body.clone(), (false, deadline)).await {
+        let outgoing = Outgoing { shared, route, head, body, deadline };
+        match outgoing.write(&node).await {
             Attempt::Answer(next) => {
                 counter().increment(1);
                 refused.push(node.region);
