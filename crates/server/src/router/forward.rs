@@ -42,7 +42,8 @@ pub(super) enum NoAnswer {
     Unknown,
     /// It changed nothing, because it names a table that may exist, and that no available region is known to have.
     Table(TableUnavailable),
-    /// It is not signed for a region that is in service, or its stream or table is in an unreachable one.
+    /// It is not signed for a region that is in service, its stream or table is in an unreachable one, or it would
+    /// hide or delete the table of another region.
     Region(ApiError),
 }
 
@@ -78,8 +79,10 @@ pub(super) async fn forward(
         Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
         None => head.headers.remove(&LEADER),
     };
-    if operation == Some(Operation::CreateTable) && chosen == Route::Current {
-        tables::await_checks(shared, Duration::ZERO, deadline).await.map_err(NoAnswer::Table)?;
+    if chosen == Route::Current {
+        tables::prepare_creation(shared, operation, &body, deadline)
+            .await
+            .map_err(NoAnswer::Table)?;
     }
     loop {
         let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
@@ -227,5 +230,6 @@ fn home_of(elsewhere: Elsewhere) -> Result<usize, NoAnswer> {
     match elsewhere {
         Elsewhere::Home(region) => Ok(region),
         Elsewhere::Unavailable(error) => Err(NoAnswer::Table(error)),
+        Elsewhere::Refused(error) => Err(NoAnswer::Region(error)),
     }
 }

@@ -9,6 +9,7 @@ mod owners;
 mod regional;
 mod resend;
 mod stale_tables;
+mod table_names;
 mod table_routes;
 mod unavailable_tables;
 
@@ -57,6 +58,8 @@ struct Script {
     withholds_list: watch::Sender<bool>,
     /// Serves every operation, as a node that has all tables.
     has_tables: std::sync::atomic::AtomicBool,
+    /// Reports the table of every `DeleteTable` as missing.
+    denies_deletions: std::sync::atomic::AtomicBool,
     /// The header of its responses to probes.
     health: Mutex<Option<&'static str>>,
     /// Calls of `/admin/regions` and of `/admin/tables`.
@@ -135,6 +138,11 @@ impl Answer for Script {
         if let Some(operation) = target.as_deref().and_then(meridian_wire::Operation::from_target)
             && !self.has_tables.load(Ordering::SeqCst)
         {
+            if operation == meridian_wire::Operation::DeleteTable
+                && self.denies_deletions.load(Ordering::SeqCst)
+            {
+                return unavailable_tables::without_tables(meridian_wire::Operation::DescribeTable);
+            }
             return unavailable_tables::without_tables(operation);
         }
         let mut response = text(StatusCode::OK, self.name.clone());

@@ -43,7 +43,7 @@ impl Checks {
 }
 
 /// Waits until each region has been checked after `since`, and after it last began to respond.
-pub(in crate::router) async fn await_checks(
+pub(super) async fn await_checks(
     shared: &Shared,
     since: Duration,
     deadline: Instant,

@@ -13,6 +13,8 @@ use std::time::Duration;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A change is kept apart for no longer, even if the region cannot be listed.
 const RECENT_TIME_MAX: Duration = Duration::from_secs(60);
+/// For so long after a table has left a region, a `DeleteTable` may be a retry of the request that deleted it.
+pub(super) const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(in crate::router) struct Inventory {
@@ -30,6 +32,8 @@ struct Tables {
     details: Option<BTreeMap<String, Details>>,
     /// Tables that were created (true) or deleted through this router, and when. They override older lists.
     recent: BTreeMap<String, (bool, Duration)>,
+    /// The tables that have left the region within [`RETRY_TIME_MAX`], and when.
+    removed: BTreeMap<String, Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +56,9 @@ impl Inventory {
         for (name, (exists, _)) in &tables.recent {
             set(&mut names, name, *exists);
         }
+        tables.removed.retain(|_, at| requested < *at + RETRY_TIME_MAX);
+        let removed = tables.names.difference(&names);
+        tables.removed.extend(removed.map(|name| (name.clone(), requested)));
         self.is_changed |= tables.names != names;
         tables.names = names;
         self.has_others.get_mut().clear();
@@ -81,6 +88,15 @@ impl Inventory {
         self.regions.keys().copied().filter(move |region| self.has(*region, table))
     }
 
+    pub(super) fn is_only_elsewhere(&self, region: usize, table: &str) -> bool {
+        !self.has(region, table) && self.holders(table).next().is_some()
+    }
+
+    pub(super) fn was_just_removed(&self, region: usize, table: &str, now: Duration) -> bool {
+        let removed = self.regions.get(&region).and_then(|tables| tables.removed.get(table));
+        removed.is_some_and(|at| now < *at + RETRY_TIME_MAX)
+    }
+
     /// Whether another region has a table that `region` lacks.
     pub(super) fn has_others(&self, region: usize) -> bool {
         *self.has_others.borrow_mut().entry(region).or_insert_with(|| {
@@ -94,6 +110,10 @@ impl Inventory {
         let tables = self.regions.entry(region).or_default();
         tables.recent.retain(|_, (_, at)| now < *at + RECENT_TIME_MAX);
         tables.recent.insert(name.to_owned(), (exists, now));
+        if !exists {
+            tables.removed.retain(|_, at| now < *at + RETRY_TIME_MAX);
+            tables.removed.insert(name.to_owned(), now);
+        }
         self.is_changed |= set(&mut tables.names, name, exists);
         self.has_others.get_mut().clear();
     }
@@ -149,6 +169,16 @@ mod tests {
 
     fn names(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_removal_is_remembered_for_as_long_as_clients_retry() {
+        let (mut inventory, now) = (Inventory::default(), Duration::from_secs(10));
+        inventory.listed(0, names(&["gone", "kept"]), Duration::ZERO);
+        inventory.listed(0, names(&["kept"]), now);
+        assert!(inventory.was_just_removed(0, "gone", now));
+        assert!(!inventory.was_just_removed(0, "kept", now));
+        assert!(!inventory.was_just_removed(0, "gone", now + RETRY_TIME_MAX));
     }
 
     #[test]

@@ -5,37 +5,43 @@
 //!
 //! # Invariants
 //!
-//! - Only item requests are forwarded while all regions of their table are available. `DeleteTable` removes one replica,
-//!   so a repeated one must not reach the next.
-//! - While the serving region has every table, no body is parsed except those of `CreateTable`, of `DeleteTable`, and of
-//!   requests that were not found.
+//! - A name means the same table for every operation: that of the serving region, or else that of the first home.
+//! - `DeleteTable` removes one replica, so a retried one must not reach the next.
+//! - While the serving region has every table, no body is parsed except those of requests that create or delete a table,
+//!   and of requests that were not found.
 //! - Only a request that changed nothing is forwarded again or gets the 503.
 //! - No write or strong read of a table that the serving region has goes to another region.
 //! - A table is reported as not found only by lists that are recent enough (`checks`).
 //!
-//! Tested by `router/tests/unavailable_tables.rs`, `router/tests/owners.rs` and `router/tests/stale_tables.rs`.
+//! Tested by `router/tests/unavailable_tables.rs`, `router/tests/owners.rs`, `router/tests/table_names.rs` and `router/tests/stale_tables.rs`.
 
 mod checks;
 mod inventory;
+mod listing;
+mod names;
 mod poll;
 mod statements;
 
-pub(super) use checks::{Checks, await_checks};
+pub(super) use checks::Checks;
 pub(super) use inventory::Inventory;
 pub(super) use poll::poll;
 
 use super::Shared;
 use super::reads::is_eventual_read;
+use crate::http::set_checksum;
 use bytes::Bytes;
+use checks::await_checks;
 use http::{Response, StatusCode};
-use meridian_api::named_tables;
-use meridian_wire::Operation;
+use meridian_wire::{ApiError, Operation};
+use names::{new_table, used_tables};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The errors by which a node reports a missing table.
-const NOT_FOUND: [&str; 2] = ["#ResourceNotFoundException", "#TableNotFoundException"];
+const NOT_FOUND: [&str; 3] =
+    ["#ResourceNotFoundException", "#TableNotFoundException", "#GlobalTableNotFoundException"];
 
 /// The message for a client whose table is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +52,27 @@ pub(super) enum Elsewhere {
     /// It goes to the region at this position.
     Home(usize),
     Unavailable(TableUnavailable),
+    /// It would hide or delete a table that the client may not mean.
+    Refused(ApiError),
+}
+
+/// Waits until the lists are recent enough for a request that creates a table. If another region still listed a deleted
+/// table of that name, the new one would be created there.
+pub(super) async fn prepare_creation(
+    shared: &Shared,
+    operation: Option<Operation>,
+    body: &[u8],
+    deadline: Instant,
+) -> Result<(), TableUnavailable> {
+    let Some(table) = operation.and_then(|operation| new_table(operation, body)) else {
+        return Ok(());
+    };
+    await_checks(shared, Duration::ZERO, deadline).await?;
+    let serving = shared.course.borrow().region;
+    if shared.tables().is_only_elsewhere(serving, &table) {
+        await_checks(shared, shared.since_begin(), deadline).await?;
+    }
+    Ok(())
 }
 
 /// Checks a request before it is sent to `region`: it must not create a second table of the same name.
@@ -56,16 +83,28 @@ pub(super) fn check_request(
     body: &[u8],
 ) -> Result<(), Elsewhere> {
     let lookup = Lookup { shared, serving: region, is_not_found: false, lacking: &[] };
-    let check = |operation| lookup.check_named(operation, body, &named_tables(operation, body));
+    let check = |operation| lookup.check_named(operation, body, &used_tables(operation, body));
     match operation {
         Some(Operation::CreateTable) => check(Operation::CreateTable),
-        // Its response comes too late, because other statements may have been applied by then.
-        Some(operation @ Operation::BatchExecuteStatement)
-            if shared.tables().has_others(region) =>
-        {
+        Some(
+            operation @ (Operation::ImportTable
+            | Operation::RestoreTableFromBackup
+            | Operation::RestoreTableToPointInTime),
+        ) => names::check_target(shared, region, operation, body),
+        // The response to a batch comes too late, because other statements may have been applied by then. A list is
+        // empty for a missing table.
+        Some(
+            operation @ (Operation::BatchExecuteStatement
+            | Operation::ListBackups
+            | Operation::ListBulkOperations
+            | Operation::ListContributorInsights
+            | Operation::ListExports
+            | Operation::ListImports
+            | Operation::ListStreams),
+        ) if shared.tables().has_others(region) && shared.tables().is_listed(region) => {
             match check(operation) {
                 Err(home @ Elsewhere::Home(_)) => Err(home),
-                Err(Elsewhere::Unavailable(_)) | Ok(()) => Ok(()),
+                Err(_) | Ok(()) => Ok(()),
             }
         }
         _ => Ok(()),
@@ -80,13 +119,13 @@ pub(super) fn record(
     body: &[u8],
     status: StatusCode,
 ) {
-    if let Some(operation @ (Operation::CreateTable | Operation::DeleteTable)) = operation
-        && status == StatusCode::OK
-    {
-        let exists = operation == Operation::CreateTable;
-        for table in named_tables(operation, body) {
-            shared.tables().observed(region, &table, exists, shared.since_begin());
+    let Some(operation) = operation.filter(|_| status == StatusCode::OK) else { return };
+    if operation == Operation::DeleteTable {
+        for table in used_tables(operation, body) {
+            shared.tables().observed(region, &table, false, shared.since_begin());
         }
+    } else if let Some(table) = new_table(operation, body) {
+        shared.tables().observed(region, &table, true, shared.since_begin());
     }
 }
 
@@ -103,7 +142,17 @@ pub(super) async fn check_response(
             Box::pin(statements::rewrite_errors(&lookup, response, deadline)).await;
             Ok(())
         }
-        Some(operation) if is_not_found(response) => {
+        Some(Operation::ListTables) if response.status() == StatusCode::OK => {
+            let completed = Box::pin(listing::complete(shared, region, body, response, deadline));
+            completed.await.map_err(Elsewhere::Unavailable)
+        }
+        Some(operation) if error_type(response).ends_with(b"NotFoundException") => {
+            if let Some(owner) = names::owner(&lookup, operation, body) {
+                return lookup.forward_to(owner, operation, body);
+            }
+            if !is_not_found(response) {
+                return Ok(());
+            }
             Box::pin(lookup.confirm_missing(operation, body, deadline)).await
         }
         _ => Ok(()),
@@ -117,10 +166,21 @@ fn changing(table: &str) -> TableUnavailable {
 }
 
 /// The type is the first member of an error, so that the rest, which may hold an item, need not be read.
+fn error_type(response: &Response<Bytes>) -> &[u8] {
+    if response.status() != StatusCode::BAD_REQUEST {
+        return &[];
+    }
+    response.body().split(|byte| *byte == b'"').nth(3).unwrap_or_default()
+}
+
 pub(super) fn is_not_found(response: &Response<Bytes>) -> bool {
-    let kind = || response.body().split(|byte| *byte == b'"').nth(3).unwrap_or_default();
-    response.status() == StatusCode::BAD_REQUEST
-        && NOT_FOUND.iter().any(|name| kind().ends_with(name.as_bytes()))
+    NOT_FOUND.iter().any(|name| error_type(response).ends_with(name.as_bytes()))
+}
+
+fn replace_body(response: &mut Response<Bytes>, body: &Value) {
+    let body = Bytes::from(body.to_string());
+    set_checksum(response.headers_mut(), crc32fast::hash(&body));
+    *response.body_mut() = body;
 }
 
 /// The search for the tables of one request in the other regions.
@@ -141,7 +201,7 @@ impl Lookup<'_> {
         body: &[u8],
         deadline: Instant,
     ) -> Result<(), Elsewhere> {
-        let named = named_tables(operation, body);
+        let named = used_tables(operation, body);
         if named.is_empty() {
             return Ok(());
         }
@@ -195,16 +255,14 @@ impl Lookup<'_> {
         named: &BTreeSet<String>,
     ) -> Result<(), Elsewhere> {
         let now = self.shared.since_begin();
-        let (homes, unavailable) = {
-            let choice = self.shared.choice();
-            (choice.homes(self.serving, now), choice.unavailable(self.serving, now))
-        };
+        let homes = self.shared.choice().homes(self.serving, now);
         let tables = self.shared.tables();
         let is_denied = self.is_not_found && named.len() == 1;
-        // The list of the serving region lags behind the removal of its replica.
+        // The list of the serving region lags behind the removal of its replica. Other operations report more than
+        // tables as not found, and must not change another replica then.
         let was_removed = |table: &str, holder: usize| {
             is_denied
-                && operation.is_about_items()
+                && (operation.is_about_items() || operation == Operation::DescribeTable)
                 && tables.are_replicas([self.serving, holder], table) == Some(true)
         };
         let holder = |table: &str| {
@@ -212,7 +270,6 @@ impl Lookup<'_> {
                 *holder != self.serving
                     && !self.lacking.contains(holder)
                     && (!tables.has(self.serving, table) || was_removed(table, *holder))
-                    && (operation.is_about_items() || unavailable.contains(holder))
             })
         };
         let Some((table, holder)) = named.iter().find_map(|it| Some((it, holder(it)?))) else {
@@ -232,7 +289,10 @@ impl Lookup<'_> {
                  {table}. Retry the request. If this persists, check that region's admin_endpoints.",
                 self.shared.name(self.serving)
             )),
-            (Some(home), None) => return Err(Elsewhere::Home(home)),
+            (Some(home), None) => {
+                drop(tables);
+                return self.forward_to(home, operation, body);
+            }
             // Another table of the request exists nowhere.
             (None, _)
                 if named.iter().any(|it| tables.holders(it).next().is_none())
@@ -243,6 +303,12 @@ impl Lookup<'_> {
             _ => self.unavailable(table, holder, homes.contains(&holder)),
         };
         Err(Elsewhere::Unavailable(error))
+    }
+
+    /// Always fails: with the home, or with the reason why the request must not go there.
+    fn forward_to(&self, home: usize, operation: Operation, body: &[u8]) -> Result<(), Elsewhere> {
+        names::check_forwarding(self, home, operation, body).map_err(Elsewhere::Refused)?;
+        Err(Elsewhere::Home(home))
     }
 
     /// `is_reachable` means that `holder` could serve the table alone, but not the request's other tables.

@@ -5,8 +5,7 @@
 //!
 //! Tested by `router/tests/unavailable_tables.rs` and `router/tests/stale_tables.rs`.
 
-use super::{Lookup, TableUnavailable, await_checks, changing};
-use crate::http::set_checksum;
+use super::{Lookup, TableUnavailable, await_checks, changing, replace_body};
 use bytes::Bytes;
 use http::Response;
 use serde_json::{Value, json};
@@ -37,9 +36,7 @@ pub(super) async fn rewrite_errors(
         }
     }
     if is_changed {
-        let body = Bytes::from(body.to_string());
-        set_checksum(response.headers_mut(), crc32fast::hash(&body));
-        *response.body_mut() = body;
+        replace_body(response, &body);
     }
 }
 

@@ -106,8 +106,8 @@ async fn item_requests_follow_their_table_to_an_available_region() {
         (Operation::PutItem, item("removed"), "200 b"),
         (Operation::PutItem, item("namesake"), "400 a"),
         (Operation::PutItem, item("nowhere"), "400 a"),
-        (Operation::DescribeTable, json!({"TableName": "remote"}), "400 a"),
-        (Operation::DeleteTable, json!({"TableName": "remote"}), "200 a"),
+        (Operation::DescribeTable, json!({"TableName": "removed"}), "200 b"),
+        (Operation::UpdateTable, json!({"TableName": "removed"}), "400 a"),
     ] {
         assert_eq!(call(&world, operation, body.clone()).await, expected, "{body}");
     }

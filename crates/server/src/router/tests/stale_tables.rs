@@ -5,7 +5,11 @@ use super::*;
 use meridian_wire::Operation;
 
 /// Regions `a` and `b` list these tables. `a` reports every table as missing, and `b` serves all.
-async fn listing(a: &[&str], b: &[&str], change: impl FnOnce(&mut RouterConfig)) -> World {
+pub(super) async fn listing(
+    a: &[&str],
+    b: &[&str],
+    change: impl FnOnce(&mut RouterConfig),
+) -> World {
     let world = World::start(change).await;
     list(&world.nodes[..2], a);
     list(&world.nodes[2..], b);
@@ -16,7 +20,7 @@ async fn listing(a: &[&str], b: &[&str], change: impl FnOnce(&mut RouterConfig))
 }
 
 /// A name has the same id in all regions.
-fn list(nodes: &[FakeNode], names: &[&str]) {
+pub(super) fn list(nodes: &[FakeNode], names: &[&str]) {
     let table = |name: &&str| json!({"name": name, "id": crc32fast::hash(name.as_bytes())});
     for node in nodes {
         *node.script.tables.lock().unwrap() =

@@ -11,7 +11,11 @@ pub(super) fn without_tables(operation: Operation) -> HttpResponse {
     use meridian_wire::ApiError;
     let missing = |table| json!({"TableName": table, "Error": {"Code": "ResourceNotFound"}});
     let body = match operation {
-        Operation::CreateTable | Operation::DeleteTable => json!({}),
+        Operation::CreateTable | Operation::DeleteTable | Operation::ListBackups => json!({}),
+        Operation::ListTables => json!({"TableNames": ["own"]}),
+        Operation::DescribeBackup | Operation::RestoreTableFromBackup => {
+            return api_error(&ApiError::BackupNotFound(String::new()), JSON_1_0);
+        }
         Operation::BatchExecuteStatement => {
             json!({"Responses": [{"TableName": "global"}, missing("local"), missing("nowhere")]})
         }
