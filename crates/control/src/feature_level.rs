@@ -172,6 +172,8 @@ pub enum Feature {
     BulkLoads,
     /// The record that the `auto` policy marked a region Lost, and the commands that set and confirm it.
     AutomaticLosses,
+    /// The write regions that a table had before failovers and evacuations, and the moves that add to them.
+    FormerWriteRegions,
 }
 
 impl Feature {
@@ -237,6 +239,7 @@ impl Feature {
             Feature::VectorCapacity => FeatureLevel(4),
             Feature::ReplacementRefusals => FeatureLevel(4),
             Feature::AutomaticLosses => FeatureLevel(5),
+            Feature::FormerWriteRegions => FeatureLevel(5),
         }
     }
 
@@ -302,6 +305,7 @@ impl Feature {
             Feature::BackupCurrency => "recording which writes a backup holds",
             Feature::VectorCapacity => "counting the capacity of vectors in a page",
             Feature::ReplacementRefusals => "reporting a refused replacement",
+            Feature::FormerWriteRegions => "recording the former write regions of a table",
             Feature::AutomaticLosses => "recording what marked a region Lost",
         }
     }

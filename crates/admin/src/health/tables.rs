@@ -1,11 +1,14 @@
 //! Tables that lack items or protections after the loss of a region, lack their encryption key, or have versions
 //! that are ahead of the clock.
+//!
+//! Tested below.
 
-use super::report::{NextStep, Report, Runbook};
+use super::report::{NextStep, Report, Runbook, named_tables};
 use crate::types::{ClusterStatus, TableFinding, TableFindingKind};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
+    displaced_write_regions(status, report);
     for TableFinding { region, table, kind, settings } in &status.table_findings {
         let (settings, waive) = (settings.join("; "), format!("table waive {table} --in {region}"));
         match kind {
@@ -83,5 +86,50 @@ fn find_versions_ahead(status: &ClusterStatus, report: &mut Report) {
             ),
             "check the clocks; if they are correct, wait until that time, or copy the items into a new table",
         );
+    }
+}
+
+/// Reports the tables of a region together, because those of one transaction must move together.
+fn displaced_write_regions(status: &ClusterStatus, report: &mut Report) {
+    let mut by_region: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for finding in &status.table_findings {
+        if finding.kind == TableFindingKind::DisplacedWriteRegion {
+            by_region.entry(&finding.region).or_default().insert(&finding.table);
+        }
+    }
+    for (region, tables) in by_region {
+        let names = Vec::from_iter(tables.iter().copied()).join(",");
+        report.concern(
+            Runbook::Failback,
+            format!(
+                "the write region of {} has not returned to {region} after a failover or an evacuation, so \
+                 transactions with other tables can be refused",
+                named_tables(&tables)
+            ),
+            NextStep::admin(
+                "confirm the present write region with a move to it, or return",
+                format!("table move {names} --to {region}"),
+            ),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_displaced_tables_of_a_region_return_with_one_command() {
+        let displaced = |table: &str| TableFinding {
+            region: "us".to_owned(),
+            table: table.to_owned(),
+            kind: TableFindingKind::DisplacedWriteRegion,
+            settings: vec!["eu".to_owned()],
+        };
+        let table_findings = vec![displaced("stock"), displaced("orders")];
+        let mut report = Report::default();
+        find(&ClusterStatus { table_findings, ..ClusterStatus::default() }, &mut report);
+        let [concern] = &report.concerns[..] else { panic!("{report:?}") };
+        assert!(concern.to_string().ends_with("table move orders,stock --to us"), "{concern}");
     }
 }

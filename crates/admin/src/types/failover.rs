@@ -60,7 +60,7 @@ pub struct Evacuation {
     /// The tables that the region still serves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_tables: Option<Vec<String>>,
-    /// The tables whose write region was moved to the target first. A failback does not move them back.
+    /// The tables whose write region was moved to the target first. The failback lists them as `displaced_tables`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moved_tables: Vec<String>,
     /// How the traffic returned after an abort.
@@ -105,6 +105,9 @@ pub struct Failback {
     /// The tables that were created while the region was away.
     #[serde(default)]
     pub made_meanwhile: Vec<String>,
+    /// The tables whose write region was this region until a failover or an evacuation moved it. A move returns them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub displaced_tables: Vec<String>,
     /// The region needed no failback, and this is the outcome of its previous one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,

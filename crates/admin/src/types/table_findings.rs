@@ -17,6 +17,7 @@ open_enum! {
         UncopiedSettings = "UncopiedSettings",
         MissingKey = "MissingKey",
         UnusedKey = "UnusedKey",
+        DisplacedWriteRegion = "DisplacedWriteRegion",
         VersionsAhead = "VersionsAhead",
     }
 }
@@ -28,7 +29,7 @@ pub struct TableFinding {
     pub region: String,
     pub table: String,
     pub kind: TableFindingKind,
-    /// The settings or partitions concerned, in words.
+    /// The settings or partitions concerned, in words. For `DisplacedWriteRegion`, the present write region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
 }

@@ -135,6 +135,7 @@ impl GlobalState {
             rpo_limit: None,
             strong: None,
             write_region: WriteRegion::default(),
+            former_write_regions: Vec::new(),
             read_share: None,
         };
         self.tables.insert(name.to_owned(), table);

@@ -78,13 +78,14 @@ impl GlobalState {
                 _ => self.heir(table, writer).is_some_and(|(heir, _)| heir == region),
             }
         });
+        let is_temporary = self.remembers_write_regions();
         let Some(table) = self.tables.get_mut(name).filter(|_| is_new) else { return Ok(done) };
         self.settings_copies.record_replacement(table.table, region);
         table.write_region.epoch = revision;
         table.activations.insert(region.to_owned(), revision);
         if inherits {
             // The write region has been evacuated, and is about to freeze the table. The takeover proves the move.
-            table.write_region.region = Some(region.to_owned());
+            table.set_write_region(Some(region.to_owned()), is_temporary);
         }
         if table.replicas.len() == 1 {
             self.tables.remove(name);

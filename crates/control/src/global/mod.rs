@@ -171,6 +171,10 @@ pub struct GlobalTable {
     pub activations: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
     pub write_region: WriteRegion,
+    /// The write regions that failovers and evacuations have replaced, the oldest first. Requires
+    /// `Feature::FormerWriteRegions`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_write_regions: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_share: Option<ReadShare>,
 }

@@ -111,6 +111,7 @@ impl GlobalState {
             };
             let table = GlobalTable {
                 write_region: Default::default(),
+                former_write_regions: Vec::new(),
                 read_share: None,
                 table: id,
                 definition: shared(definition),

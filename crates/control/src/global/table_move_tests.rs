@@ -26,7 +26,14 @@ fn cluster() -> Cluster {
 }
 
 fn begin(to: Option<&str>) -> Command {
-    let work = TableMove { tables: ["t".to_owned()].into(), to: to.map(str::to_owned) };
+    begin_work(work(to))
+}
+
+fn work(to: Option<&str>) -> TableMove {
+    TableMove { tables: ["t".to_owned()].into(), to: to.map(str::to_owned), is_temporary: false }
+}
+
+fn begin_work(work: TableMove) -> Command {
     let region = work.subject().to_owned();
     let work = Work::Move(work);
     Command::Operation(OperationCommand::Begin { region, work, executor: EXECUTOR, at_ms: 5 })
@@ -143,6 +150,62 @@ fn a_lost_write_region_gets_a_successor_as_soon_as_there_is_one() {
     assert_eq!(serving(&cluster), "a");
     cluster.moved("c", RegionStatus::Active).unwrap();
     assert_eq!(serving(&cluster), "c");
+}
+
+fn former(cluster: &Cluster) -> String {
+    cluster.state.tables()["t"].former_write_regions.concat()
+}
+
+#[test]
+fn a_table_remembers_the_write_regions_that_it_lost_until_it_is_moved() {
+    for (to, remaining) in [(Some("b"), ""), (Some("a"), "b"), (Some("c"), ""), (None, "")] {
+        let mut cluster = moved_to("b");
+        cluster.finalize(FeatureLevel(5));
+        cluster.moved("b", Lost).unwrap();
+        cluster.moved("a", Lost).unwrap();
+        assert_eq!(former(&cluster), "ba");
+        for region in ["a", "b"] {
+            assert!(cluster.state.displaced_from(region).is_empty());
+            cluster.moved(region, Recovering).unwrap();
+            cluster.moved(region, RegionStatus::Active).unwrap();
+            assert_eq!(cluster.state.displaced_from(region), ["t"]);
+        }
+        cluster.done(begin(to));
+        cluster.done(complete(&cluster));
+        assert_eq!(former(&cluster), remaining, "{to:?}");
+    }
+}
+
+#[test]
+fn no_write_region_is_remembered_below_level_5() {
+    let mut cluster = moved_to("b");
+    cluster.finalize(FeatureLevel(4));
+    cluster.moved("b", Lost).unwrap();
+    assert_eq!(former(&cluster), "");
+}
+
+#[test]
+fn former_write_regions_match_their_samples() {
+    let mut cluster = moved_to("b");
+    cluster.finalize(FeatureLevel(5));
+    let command = begin_work(TableMove { is_temporary: true, ..work(Some("c")) });
+    cluster.done(command.clone());
+    cluster.done(complete(&cluster));
+    assert_eq!(former(&cluster), "b");
+    /*GEN*/
+    {
+        use crate::stored::Stored;
+        let mut a = command.encode();
+        a.push(10);
+        std::fs::write("samples/former-write-regions-command-1.bin", a).unwrap();
+        let mut a = cluster.state.encode();
+        a.push(10);
+        std::fs::write("samples/former-write-regions-state-3.bin", a).unwrap();
+    } /*END*/
+    let sample = include_bytes!("../../samples/former-write-regions-command-1.bin");
+    check("former-write-regions-command-1", sample, &[command]);
+    let sample = include_bytes!("../../samples/former-write-regions-state-3.bin");
+    check("former-write-regions-state-3", sample, &[cluster.state]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! - A table is moving exactly while the operation whose id is its epoch runs.
 //! - A write region changes only by a completed move, unless it is Lost, has lost its replica, or is Evacuated and its
 //!   heir takes over.
+//! - A table's former write regions are distinct, and exclude its present one.
 //! - A region does not begin to drain while it is the write region of a table that would be frozen.
 //!
 //! Tested by `table_move_tests.rs`.
@@ -42,6 +43,19 @@ impl GlobalState {
             table.write_region.is(region) && replica.status == ReplicaStatus::Active
         });
         tables.map(|(name, ..)| name.clone()).collect()
+    }
+
+    pub fn remembers_write_regions(&self) -> bool {
+        self.feature_level.allows(Feature::FormerWriteRegions)
+    }
+
+    /// The tables that a failover or an evacuation has moved away from `region`, and that can return to it now.
+    pub fn displaced_from(&self, region: &str) -> Vec<String> {
+        let tables = self.tables.iter().filter(|(name, table)| {
+            table.former_write_regions.iter().any(|former| former == region)
+                && self.routable(name, Some(region)).is_ok()
+        });
+        tables.map(|(name, _)| name.clone()).collect()
     }
 
     /// The regions that must be fenced, and whose writes `target` must have, before it serves a table. An Evacuated
@@ -134,9 +148,10 @@ impl GlobalState {
                 return Err(RouteRefusal::NotGlobal { table: name.clone() }.into());
             }
         }
+        let is_temporary = work.is_temporary && self.remembers_write_regions();
         for name in &work.tables {
             if let Some(table) = self.tables.get_mut(name) {
-                table.write_region.region.clone_from(&work.to);
+                table.set_write_region(work.to.clone(), is_temporary);
             }
         }
         let operation = self.executed_by(executor)?;
@@ -188,11 +203,14 @@ impl GlobalState {
             writer.epoch = self.revision();
         }
         let read_share = table.read_share.clone().filter(|share| has_replica(&share.region));
-        (writer != table.write_region || read_share != table.read_share).then(|| GlobalTable {
-            write_region: writer,
-            read_share,
-            ..table.clone()
-        })
+        if writer == table.write_region && read_share == table.read_share {
+            return None;
+        }
+        let mut settled = table.clone();
+        if writer.region != table.write_region.region {
+            settled.set_write_region(writer.region.clone(), self.remembers_write_regions());
+        }
+        Some(GlobalTable { write_region: writer, read_share, ..settled })
     }
 
     fn successor(&self, table: &GlobalTable) -> Option<String> {
@@ -212,6 +230,21 @@ impl GlobalState {
 }
 
 impl GlobalTable {
+    /// A temporary change remembers the present write region, and a return to a former one forgets the later ones. Any
+    /// other change is the operator's choice, which replaces them all.
+    pub(super) fn set_write_region(&mut self, to: Option<String>, is_temporary: bool) {
+        let former = &mut self.former_write_regions;
+        if is_temporary && to.is_some() {
+            former.extend(self.write_region.region.clone());
+        } else if !former.iter().any(|it| Some(it) == to.as_ref()) {
+            former.clear();
+        }
+        if let Some(returned) = former.iter().position(|it| Some(it) == to.as_ref()) {
+            former.truncate(returned);
+        }
+        self.write_region.region = to;
+    }
+
     /// Whether its requests are, or are about to be, served differently from those of other tables.
     pub fn has_route(&self) -> bool {
         self.write_region.region.is_some()

@@ -1,7 +1,7 @@
 //! A drill's changes to the write regions and read shares of tables.
 //!
-//! An evacuation or a failover moves the tables whose write region it takes out of service, and a failback does not
-//! move them back. The drill therefore journals their write regions and restores them itself, by the rules of
+//! An evacuation or a failover moves the tables whose write region it takes out of service, and the admin API's failback
+//! leaves them there. The drill therefore journals their write regions and restores them itself, by the rules of
 //! `meridian_admin::drill_claims`.
 //!
 //! Tested below, and by `tests/operations/drills/test_scenarios.py`.

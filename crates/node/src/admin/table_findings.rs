@@ -31,6 +31,11 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
         });
     };
     for (name, table) in global.tables() {
+        let mut former = table.former_write_regions.iter();
+        if let Some(region) = former.find(|it| global.routable(name, Some(it.as_str())).is_ok()) {
+            let present = Vec::from_iter(table.write_region.region.clone());
+            add(region, name, TableFindingKind::DisplacedWriteRegion, present);
+        }
         for region in global.stranded_backfills(table) {
             add(region, name, TableFindingKind::PartialReplica, Vec::new());
         }

@@ -139,7 +139,7 @@ impl Replication {
                     moved_tables.extend(self.control.global_state().written_in(region, &target));
                 }
                 if !moved_tables.is_empty() {
-                    self.move_tables(moved_tables.clone(), Some(target.clone())).await?;
+                    self.displace_tables(moved_tables.clone(), &target).await?;
                 }
                 let work = work(target);
                 let (epoch, warning) =
@@ -249,7 +249,7 @@ impl Replication {
             if let Some((heir, _)) =
                 global.heir(table, region).filter(|_| table.write_region.is(region))
             {
-                self.move_tables(vec![name.clone()], Some(heir.clone())).await?;
+                self.displace_tables(vec![name.clone()], heir).await?;
                 moved.push(name.clone());
             }
         }

@@ -52,6 +52,14 @@ impl Replication {
     /// Brings a region back; returns when it is Active and caught up.
     #[boxed]
     pub async fn fail_back(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
+        let mut failback = self.return_to_service(region, force).await?;
+        let global = self.control.global_state();
+        failback.displaced_tables = global.displaced_from(region);
+        failback.warnings.extend(unknown_displacements(&global, region));
+        Ok(failback)
+    }
+
+    async fn return_to_service(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be restored: {pause}")));
         }
@@ -424,6 +432,26 @@ impl Replication {
             self.table_name(TableId(lags.table))
         ))
     }
+}
+
+/// A warning about the tables that may have left `region`, for a cluster that does not record which have.
+fn unknown_displacements(global: &GlobalState, region: &str) -> Option<String> {
+    if global.remembers_write_regions() {
+        return None;
+    }
+    let elsewhere = global.tables_of(region).filter(|(_, table, own)| {
+        own.status == ReplicaStatus::Active
+            && table.write_region.region.as_ref().is_some_and(|writer| writer != region)
+    });
+    let names: Vec<&str> = elsewhere.map(|(name, ..)| name.as_str()).collect();
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "below feature level 5, the cluster does not record which write regions a failover moved. If {region} was the \
+         write region of these tables, return them with `meridian admin table move {} --to {region}`",
+        names.join(",")
+    ))
 }
 
 fn last_failback<'g>(

@@ -52,6 +52,13 @@ pub enum MoveEnd {
     Unknown,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// The new write region is the one that the tables should have.
+    Choice,
+    Evacuation,
+}
+
 impl Replication {
     /// The current global state, if the cluster can change the routes of `tables`.
     pub async fn state_for_routes(
@@ -81,20 +88,56 @@ impl Replication {
         Ok(global)
     }
 
-    /// Moves the tables, waits for a move that is in progress, or reports that they are already there.
-    #[boxed]
+    /// Moves the tables, waits for a move that is in progress, or reports that they are already there. A move to their
+    /// present write region makes them forget their former ones.
     pub async fn move_tables(
         &self,
+        tables: Vec<String>,
+        to: Option<String>,
+    ) -> Result<TablesMoved, AdminError> {
+        self.move_for(Purpose::Choice, tables, to).await
+    }
+
+    /// Moves the tables out of a region that is being evacuated, which they remember for its failback.
+    pub(super) async fn displace_tables(
+        &self,
+        tables: Vec<String>,
+        to: &str,
+    ) -> Result<TablesMoved, AdminError> {
+        self.move_for(Purpose::Evacuation, tables, Some(to.to_owned())).await
+    }
+
+    /// Makes an Active region the write region again of the tables that a failover or an evacuation took from it, and
+    /// returns their names. They move together or not at all. Below feature level 5, none are known.
+    #[boxed]
+    pub async fn return_write_regions(&self, region: &str) -> Result<Vec<String>, AdminError> {
+        if !self.control.global_state().remembers_write_regions() {
+            return Ok(Vec::new());
+        }
+        let global = self.confirmed_state_with(Feature::FormerWriteRegions).await?;
+        let tables = global.displaced_from(region);
+        if tables.is_empty() {
+            return Ok(tables);
+        }
+        Ok(self.move_tables(tables, Some(region.to_owned())).await?.tables)
+    }
+
+    #[boxed]
+    async fn move_for(
+        &self,
+        purpose: Purpose,
         tables: Vec<String>,
         to: Option<String>,
     ) -> Result<TablesMoved, AdminError> {
         let mut took_ms = None;
         for _ in 0..ATTEMPTS_MAX {
             let global = self.state_for_routes(&tables).await?;
-            let mut work = TableMove { tables: BTreeSet::new(), to: to.clone() };
+            let is_temporary = purpose == Purpose::Evacuation && global.remembers_write_regions();
+            let mut work = TableMove { tables: BTreeSet::new(), to: to.clone(), is_temporary };
             for name in &tables {
                 let table = global.routable(name, to.as_deref()).map_err(route_error)?;
-                if table.write_region.is_moving || table.write_region.region != to {
+                let forgets = purpose == Purpose::Choice && !table.former_write_regions.is_empty();
+                if table.write_region.is_moving || table.write_region.region != to || forgets {
                     work.tables.insert(name.clone());
                 }
             }

@@ -3,3 +3,4 @@
 pub(super) mod init;
 pub(super) mod nodes;
 pub(super) mod regions;
+mod write_regions;

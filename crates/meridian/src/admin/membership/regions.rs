@@ -1,5 +1,6 @@
 //! `admin region`.
 
+use super::write_regions::{self, WriteRegionArgs};
 use crate::admin::ask::{Cluster, is_denied};
 use crate::admin::operations;
 use anyhow::{Context, bail};
@@ -69,6 +70,8 @@ pub enum RegionCommand {
         /// Return the traffic even if the handover cannot be proven. Updates in flight may be lost.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        write_regions: WriteRegionArgs,
     },
     /// Move a region's traffic to another without a failed request.
     Evacuate {
@@ -169,7 +172,7 @@ pub(in crate::admin) async fn run(
             let body = RemoveRegionRequest { force: *force };
             cluster.change(&calls::remove_region(region, &body).verbatim(), Some(region)).await
         }
-        RegionCommand::Failback { region, force } => {
+        RegionCommand::Failback { region, force, write_regions } => {
             let body = FailbackRequest { force: *force };
             let answer =
                 cluster.change(&calls::fail_back_region(region, &body), Some(region)).await?;
@@ -190,7 +193,7 @@ pub(in crate::admin) async fn run(
                     made.join(",")
                 );
             }
-            Ok(answer.to_json())
+            write_regions::offer_return(cluster, answer, write_regions).await
         }
     }
 }

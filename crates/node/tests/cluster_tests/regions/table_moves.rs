@@ -55,7 +55,11 @@ fn writer(cluster: &Cluster, region: usize) -> WriteRegion {
 /// Begins a move as a command does, without proving it.
 async fn begin(cluster: &Cluster, to: usize) -> Execution {
     let replication = &cluster.node(1).replication;
-    let work = Work::Move(TableMove { tables: [TABLE.to_owned()].into(), to: Some(name(to)) });
+    let work = Work::Move(TableMove {
+        tables: [TABLE.to_owned()].into(),
+        to: Some(name(to)),
+        is_temporary: false,
+    });
     let execution = replication.start_execution();
     let command = replication.begin_command(&execution, &name(to), work);
     eventually("the move begins", async || {
@@ -129,7 +133,8 @@ async fn strong_reads_are_forwarded_and_transactions_and_stale_tokens_are_refuse
 async fn a_move_whose_completion_was_not_confirmed_is_not_reported_as_cancelled() {
     let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
     let replication = &cluster.node(1).replication;
-    let work = TableMove { tables: [TABLE.to_owned()].into(), to: Some(name(2)) };
+    let work =
+        TableMove { tables: [TABLE.to_owned()].into(), to: Some(name(2)), is_temporary: false };
     let execution = answered(async || {
         let execution = begin(&cluster, 2).await;
         let end = replication.finish_move(&work, &execution).await;
@@ -204,6 +209,48 @@ async fn an_evacuated_or_lost_region_gives_up_its_tables() {
     answered(async || cluster.node(1).regions.region_fail("region-2", None, true).await).await;
     eventually("region 1 takes over", async || writer(&cluster, 1).is("region-1")).await;
     succeeds(&cluster, 1, &increment()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn displaced_tables_are_reported_until_they_return_or_their_write_region_is_confirmed() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let node = cluster.node(2);
+    let replication = &node.replication;
+    let findings = async || node.call(AdminCall::Status).await.unwrap()["table_findings"].clone();
+    let fail_back =
+        async || answered(async || replication.fail_back("region-1", false).await).await;
+    move_to(&cluster, Some(1)).await;
+
+    answered(async || replication.evacuate("region-1", None, false).await).await;
+    assert!(findings().await[0].is_null(), "the table cannot return yet");
+    assert_eq!(fail_back().await.displaced_tables, [TABLE]);
+    assert_eq!(findings().await[0]["kind"], "DisplacedWriteRegion");
+    assert_eq!(
+        answered(async || replication.return_write_regions("region-1").await).await,
+        [TABLE]
+    );
+    eventually("the table has returned", async || writer(&cluster, 2).is("region-1")).await;
+    assert!(findings().await[0].is_null());
+
+    answered(async || node.regions.region_fail("region-1", None, true).await).await;
+    assert_eq!(fail_back().await.displaced_tables, [TABLE]);
+    move_to(&cluster, Some(2)).await;
+    eventually("the finding is gone", async || findings().await[0].is_null()).await;
+    assert!(answered(async || replication.return_write_regions("region-1").await).await.is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_5_a_failback_names_the_tables_that_may_be_displaced() {
+    let cluster = start(FeatureLevel(4), 2, 2, &[TABLE]).await;
+    let replication = &cluster.node(2).replication;
+    move_to(&cluster, Some(1)).await;
+    answered(async || replication.evacuate("region-1", None, false).await).await;
+    let failback = answered(async || replication.fail_back("region-1", false).await).await;
+    let command = format!("table move {TABLE} --to region-1");
+    assert!(failback.warnings.iter().any(|it| it.contains(&command)), "{failback:?}");
+    assert!(failback.displaced_tables.is_empty());
     cluster.stop().await;
 }
 

@@ -13,7 +13,7 @@ use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{
     ClusterStatus, Conflicts, Lags, NodeState, OperationState, Operations, Partition, Partitions,
-    RegionState, Regions, Replicas, Table, Tables, Tasks,
+    RegionState, Regions, Replicas, Table, TableFindingKind, Tables, Tasks,
 };
 use meridian_control::feature_level::Feature;
 use std::collections::{BTreeMap, BTreeSet};
@@ -147,7 +147,10 @@ fn check_status(world: &World, status: &ClusterStatus) -> Result<(), String> {
     expect_none("the archive fails", &status.archive_failures)?;
     // Below that level, a rebuilt region lacks its settings.
     let inherits = world.plan.feature_level.allows(Feature::Succession);
-    expect_none("a table needs an operator", status.table_findings.iter().filter(|_| inherits))
+    // The simulated operator leaves write regions where a failover has put them.
+    let findings = status.table_findings.iter();
+    let findings = findings.filter(|it| it.kind != TableFindingKind::DisplacedWriteRegion);
+    expect_none("a table needs an operator", findings.filter(|_| inherits))
 }
 
 fn check_regions(world: &World, listed: &Regions) -> Result<(), String> {

@@ -1,0 +1,65 @@
+//! The end of `admin region failback`, which offers to return the write regions that the outage moved.
+//!
+//! Tested by `tests/operations/regions/test_way_back.py`.
+
+use crate::admin::ask::Cluster;
+use anyhow::Context;
+use meridian_admin::types::{Failback, MoveRequest};
+use meridian_admin::{Body, calls};
+use serde_json::{Value, json};
+use std::io::{IsTerminal, stderr, stdin, stdout};
+
+#[derive(Debug, clap::Args)]
+pub struct WriteRegionArgs {
+    /// Also return the write regions that a failover or an evacuation moved away. On a terminal, the
+    /// default is to ask.
+    #[arg(long)]
+    return_write_regions: bool,
+    /// Leave those write regions where they are, without asking.
+    #[arg(long, conflicts_with = "return_write_regions")]
+    keep_write_regions: bool,
+}
+
+/// Returns the command's output, in which the tables that were moved are `returned_tables`.
+pub(super) async fn offer_return(
+    cluster: &Cluster,
+    mut failback: Failback,
+    args: &WriteRegionArgs,
+) -> anyhow::Result<Value> {
+    if failback.displaced_tables.is_empty() {
+        return Ok(failback.to_json());
+    }
+    let region = failback.region.clone();
+    let names = failback.displaced_tables.join(",");
+    let command = format!("meridian admin table move {names} --to {region}");
+    eprintln!("{region} was the write region of these tables before it left service: {names}");
+    if !is_wanted(args).await? {
+        eprintln!(
+            "until they return, transactions with other tables can be refused. To return them: {command}"
+        );
+        return Ok(failback.to_json());
+    }
+    let tables = std::mem::take(&mut failback.displaced_tables);
+    let request = MoveRequest { tables, write_region: Some(region.clone()) };
+    let moved = cluster.change_where_known(&calls::move_tables(&request)).await.with_context(|| {
+        format!(
+            "{region} is in service, but its write regions were not returned. Repeat this command, or run `{command}`"
+        )
+    })?;
+    let mut output = failback.to_json();
+    output["returned_tables"] = json!(moved.tables);
+    Ok(output)
+}
+
+async fn is_wanted(args: &WriteRegionArgs) -> anyhow::Result<bool> {
+    if args.return_write_regions {
+        return Ok(true);
+    }
+    let is_interactive = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
+    if args.keep_write_regions || !is_interactive {
+        return Ok(false);
+    }
+    eprint!("Return them now? That holds their writes briefly. [y/N] ");
+    let reply = tokio::task::spawn_blocking(|| stdin().lines().next().transpose()).await??;
+    Ok(matches!(reply.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes"))
+}
