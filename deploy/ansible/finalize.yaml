@@ -26,5 +26,8 @@
       register: meridian_finalized
       changed_when: meridian_finalized.rc == 0 and (meridian_finalized.stdout | from_json).raised
 
+    - name: Declare the witnesses
+      ansible.builtin.import_role: {name: meridian, tasks_from: witnesses.yaml}
+
 - name: Apply changed files
   ansible.builtin.import_playbook: configure.yaml

@@ -308,6 +308,11 @@ pub enum AdminCall {
         /// Names of the tables; all when absent.
         tables: Option<Vec<String>>,
     },
+    /// Makes a region a witness or a data region.
+    RegionRole {
+        region: String,
+        is_witness: bool,
+    },
     /// Gives up a lost region for good.
     RegionRemove {
         /// Name of the region.
@@ -480,6 +485,7 @@ impl AdminCall {
             | AdminCall::RegionAddAndFill { .. }
             | AdminCall::OperationCancel { .. }
             | AdminCall::RegionFill { .. }
+            | AdminCall::RegionRole { .. }
             | AdminCall::RegionRemove { .. }
             | AdminCall::RegionEvacuate { .. }
             | AdminCall::Fault { .. }

@@ -163,6 +163,8 @@ routes! {
     add_region(region): POST "/admin/region/{region}/add", AddRegionRequest => RegionAdded;
     /// Creates replicas of the node's tables in a region. Repeat it to follow the progress.
     fill_region(region): POST "/admin/region/{region}/fill", FillRequest => Fill;
+    /// Makes a region a witness or a data region. Requires feature level 5.
+    set_region_role(region): POST "/admin/region/{region}/role", RoleRequest => RoleSet;
     /// Removes a Lost region permanently.
     remove_region(region): POST "/admin/region/{region}/remove", RemoveRegionRequest => RegionRemoved;
     /// The long operations of the cluster and of the node's region, with their progress and outcome.

@@ -59,7 +59,8 @@ pub fn outcomes(region: &RegionSummary, change: RegionChange) -> Vec<(u64, Strin
         (Evacuate | Failback | UnfencedFailback, "Draining") => {
             &[(1, "Evacuated"), (1, "Active"), (1, "Draining"), (2, "Active")]
         }
-        (Evacuate, _) | (Fail, "Lost") => &[],
+        (Evacuate, _) => &[],
+        // For a Lost region, this confirms an automatic loss.
         (Fail, _) => &[(1, "Lost")],
         (UnfencedFailback, "Active") => {
             &[(1, "Active"), (1, "Lost"), (2, "Recovering"), (3, "Active")]

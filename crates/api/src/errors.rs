@@ -290,9 +290,10 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         )),
         Refusal::LastReplica => invalid_parameter("The last replica cannot be deleted"),
         Refusal::LimitExceeded => too_many(),
-        Refusal::Definition(_) | Refusal::KeysChanged | Refusal::Route(_) => {
-            invalid_parameter(refusal)
-        }
+        Refusal::Definition(_)
+        | Refusal::KeysChanged
+        | Refusal::Route(_)
+        | Refusal::Witness { .. } => invalid_parameter(refusal),
         // These are between the node and its group: the client can only try again.
         Refusal::NotInitialised
         | Refusal::InitialisedOtherwise

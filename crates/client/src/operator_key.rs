@@ -8,7 +8,9 @@ static KEY: OnceLock<AccessKey> = OnceLock::new();
 
 /// Reads the file once, because it may be a pipe. To be called before any client is created.
 pub fn install(file: Option<&Path>) -> anyhow::Result<()> {
-    if let Some(file) = file {
+    if let Some(file) = file
+        && KEY.get().is_none()
+    {
         let key = AccessKey::read(file)?;
         KEY.get_or_init(|| key);
     }

@@ -174,6 +174,8 @@ pub enum Feature {
     AutomaticLosses,
     /// The write regions that a table had before failovers and evacuations, and the moves that add to them.
     FormerWriteRegions,
+    /// The role of a witness in the record of a region, and the command that sets it.
+    WitnessRole,
 }
 
 impl Feature {
@@ -240,6 +242,7 @@ impl Feature {
             Feature::ReplacementRefusals => FeatureLevel(4),
             Feature::AutomaticLosses => FeatureLevel(5),
             Feature::FormerWriteRegions => FeatureLevel(5),
+            Feature::WitnessRole => FeatureLevel(5),
         }
     }
 
@@ -307,6 +310,7 @@ impl Feature {
             Feature::ReplacementRefusals => "reporting a refused replacement",
             Feature::FormerWriteRegions => "recording the former write regions of a table",
             Feature::AutomaticLosses => "recording what marked a region Lost",
+            Feature::WitnessRole => "the role of a witness",
         }
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use crate::cli::quick_build::print_quick_build_notice;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
+use meridian_client::operator_key;
 
 use crate::calibration::{self, Calibration};
 use crate::cli::args::{Common, CompareArgs, LoadArgs, LoadSettings, Output, Shell};
@@ -138,10 +139,12 @@ async fn perform(
         ..Report::default()
     };
     let follows_router = home.is_none() && !scenario.is_preset;
-    let regions = regions(&scenario, home, common, shell)?;
+    let mut common = common.clone();
+    let regions = regions(&scenario, home, &mut common, shell).await?;
     let home = regions[0].clone();
     let shape = Shape {
         regions,
+        witness: common.consistency.witness.clone(),
         nodes_per_region: common.nodes_per_region,
         latency_ms: u64::try_from(common.latency.as_millis())?,
         engine: common.engine.clone(),
@@ -189,21 +192,30 @@ async fn perform(
     command.ended().await.map(drop)
 }
 
-/// The regions of the cluster or of the playground, with the drill's default region first. A playground's router
-/// prefers the first.
-fn regions(
+/// The data regions of the cluster or of the playground, with the drill's default region first. A playground's router
+/// prefers the first. The witness of the cluster becomes the default of `--witness`.
+async fn regions(
     scenario: &Scenario,
     home: Option<String>,
-    common: &Common,
+    common: &mut Common,
     shell: &Shell,
 ) -> anyhow::Result<Vec<String>> {
     let is_about_regions = scenario.workload == Workload::Writes;
     let needs_regions = common.consistency.rpo_max().is_some();
     let mut names = match &shell.cluster {
         Some(file) => {
-            Cluster::read_whole(file, None)?.regions.into_iter().map(|region| region.name).collect()
+            operator_key::install(common.access.access_key_file.as_deref())?;
+            let cluster = Cluster::read_whole(file, common.access.cluster_secret_file.as_deref())?;
+            let witnesses = admin::witnesses(&cluster).await;
+            let mut names = Vec::from_iter(cluster.regions.into_iter().map(|region| region.name));
+            names.retain(|name| !witnesses.contains(name));
+            common.consistency.default_witness(&witnesses, names.len());
+            names
         }
         None if !common.regions.is_empty() => common.regions.clone(),
+        None if common.consistency.witness.is_some() => {
+            REGIONS.into_iter().take(2).map(str::to_owned).collect()
+        }
         None if is_about_regions || needs_regions || scenario.has_clock_fault() => {
             REGIONS.map(str::to_owned).to_vec()
         }

@@ -72,6 +72,7 @@ pub fn view(node: &NodeContext) -> RegionEvidence {
         name: name.clone(),
         state: RegionState::from(&record.status),
         evacuated_to: record.handover.evacuated_to.clone(),
+        is_witness: record.is_witness,
         nodes: global.nodes_of(name).map(|(id, _)| id.0).collect(),
     });
     let live: BTreeSet<NodeId> =

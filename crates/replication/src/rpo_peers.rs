@@ -41,7 +41,7 @@ impl Regions {
 }
 
 fn peers(global: &GlobalState, own: &str, replicas: &BTreeMap<String, ReplicaStatus>) -> RpoPeers {
-    let serves = global.regions().get(own).is_some_and(|own| own.status.takes_traffic());
+    let serves = global.regions().get(own).is_some_and(|own| own.takes_traffic());
     let mut peers = RpoPeers { is_waived: serves, ..RpoPeers::default() };
     for (name, replica) in replicas.iter().filter(|(name, _)| *name != own) {
         let region = global.regions().get(name);

@@ -2,11 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - Only a region's leader reports silent regions and manages replicas. Only the global leader
-//!   marks a region Lost, and only if a majority of the other regions agrees.
+//! - Only a region's leader manages replicas.
 
 use crate::context::Replication;
-use crate::failover::{evacuate, fences, handover};
+use crate::failover::{detection, evacuate, fences, handover};
 use crate::global_tables::replicas;
 use crate::global_tables::round_trips::RoundTrips;
 use crate::global_tables::settings::SettingsCopier;
@@ -15,12 +14,10 @@ use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
 use crate::sleep::local_partitions;
 use async_trait::async_trait;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
-use meridian_base::{GroupId, Hlc, NodeId, Received, TableId};
-use meridian_control::global::{AutoPolicy, Command, RegionStatus};
+use meridian_base::{Hlc, NodeId, Received, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_control::strong::Phase;
 use meridian_model::KeyRange;
-use meridian_raft::Group;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
@@ -30,13 +27,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between checks for silent peers.
-const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
-/// A timer that fires this late means that this node itself was stalled and could not hear its
-/// peers.
-const LATE: Duration = Duration::from_millis(500);
-/// Interval between reports about a region that stays silent.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks of global table replicas while some are being created.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// The same otherwise; changes of the cluster's or the region's state are seen at once.
@@ -53,13 +43,7 @@ pub fn start(node: &Arc<Replication>) {
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
     node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
     handover::register_metrics();
-    if node.options.auto_fail_ms.is_some() {
-        node.spawn_restartable("region failure detection", node, |node, _| listen(node));
-    }
-}
-
-fn leads(group: Option<Group>) -> bool {
-    group.is_some_and(|group| group.leading().is_some())
+    node.spawn_restartable("region failure detection", node, |node, _| detection::listen(node));
 }
 
 struct GlobalTables {
@@ -99,96 +83,6 @@ fn is_pending(node: &Replication) -> bool {
             Creating | Deleting => true,
             CreationFailed | Active => false,
         })
-}
-
-/// Since when this node has known each member, and has run without a pause. Earlier silence proves nothing.
-type ListeningSince = BTreeMap<NodeId, rt::Instant>;
-
-/// Reports silent regions, and marks those Lost that a majority reports.
-async fn listen(node: Arc<Replication>) {
-    let Some(silent_ms_min) = node.options.auto_fail_ms else { return };
-    let policy = AutoPolicy { silent_ms_min, ..AutoPolicy::default() };
-    let mut reported: BTreeMap<String, rt::Instant> = BTreeMap::new();
-    let mut listens_since = ListeningSince::new();
-    loop {
-        let began = rt::now();
-        rt::tick(LISTEN_INTERVAL).await;
-        if began.elapsed() > LISTEN_INTERVAL + LATE {
-            listens_since.clear();
-        }
-        for id in node.control.global_state().nodes().keys() {
-            listens_since.entry(*id).or_insert_with(rt::now);
-        }
-        if leads(node.hosting.group(GroupId::Region)) {
-            report(&node, silent_ms_min, &listens_since, &mut reported).await;
-        }
-        if leads(node.hosting.global()) {
-            fail_silent(&node, &policy).await;
-        }
-    }
-}
-
-async fn report(
-    node: &Replication,
-    silent_ms_min: u64,
-    listens_since: &ListeningSince,
-    reported: &mut BTreeMap<String, rt::Instant>,
-) {
-    let global = node.control.global_state();
-    let own = node.regions.own();
-    for about in global.regions().keys().filter(|name| *name != own) {
-        let Some(silent) = silence(node, about, listens_since) else { continue };
-        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
-        let is_known = global.silences().get(about).is_some_and(|by| by.contains_key(own));
-        let now_ms = node.options.clock.now_ms();
-        let since_ms = if silent_ms >= silent_ms_min {
-            if reported.get(about).is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
-                continue;
-            }
-            Some(now_ms.saturating_sub(silent_ms))
-        } else if is_known {
-            None
-        } else {
-            reported.remove(about);
-            continue;
-        };
-        reported.insert(about.clone(), rt::now());
-        let (by, about) = (own.to_owned(), about.clone());
-        let report = Command::ReportSilence { by, about, since_ms, at_ms: now_ms };
-        if let Err(error) = node.control.global(&report).await {
-            tracing::debug!(%error, "cannot report a silent region");
-        }
-    }
-}
-
-/// For how long no node of a region was heard while this one listened; none for one without nodes.
-fn silence(node: &Replication, region: &str, listens_since: &ListeningSince) -> Option<Duration> {
-    let global = node.control.global_state();
-    let silent = |(id, _)| {
-        let listened = listens_since.get(&id).map_or(Duration::ZERO, rt::Instant::elapsed);
-        node.peers.link(id).silent.map_or(listened, |silent| silent.min(listened))
-    };
-    global.nodes_of(region).map(silent).min()
-}
-
-async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
-    let now_ms = node.options.clock.now_ms();
-    for (region, expected_epoch) in node.control.global_state().regions_to_fail(policy, now_ms) {
-        tracing::warn!(
-            region,
-            event = "region_marked_lost",
-            "a majority of the other regions cannot reach the region: marked Lost"
-        );
-        let to = RegionStatus::Lost;
-        let command = Command::SetRegionState { region, to, expected_epoch, at_ms: now_ms };
-        match node.control.global(&command).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => {
-                tracing::info!(%refusal, "the global group refused to mark the region Lost")
-            }
-            Err(error) => tracing::warn!(%error, "cannot confirm that the region was marked Lost"),
-        }
-    }
 }
 
 async fn watch_lag(node: Arc<Replication>) {

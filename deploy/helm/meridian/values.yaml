@@ -9,7 +9,7 @@ region: ""
 #     service: meridian.eu.svc.cluster.local    # the headless Service of that release
 #     firstId: 1001                             # its node.firstId
 #     count: 3                                  # its node.count
-#     witness: false                            # routers do not use a witness
+#     witness: false                            # a witness only votes; routers do not use it
 otherRegions: []
 
 # The DNS domain of this Kubernetes cluster.

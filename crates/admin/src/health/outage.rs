@@ -91,17 +91,29 @@ pub(super) fn find(status: &ClusterStatus, evidence: &Evidence, report: &mut Rep
 fn mark_lost(status: &ClusterStatus, evidence: &Evidence, regions: &[String]) -> NextStep {
     let is_unmarked = |name: &&str| status.region_state(name) != Some(&RegionState::Lost);
     let region = regions.iter().map(String::as_str).find(is_unmarked).unwrap_or("REGION");
+    let standby = status.unavailable_tables.iter().find_map(|table| table.standby.as_deref());
+    let is_lost = |name: &str| status.region_state(name) == Some(&RegionState::Lost);
+    let force = if standby.is_some_and(is_lost) { " --force" } else { "" };
+    let action = match standby {
+        Some(standby) if is_lost(standby) => {
+            format!(
+                "reactivate {standby} in its place, although that is Lost and may lack many writes"
+            )
+        }
+        Some(standby) => format!("reactivate {standby} in its place"),
+        None => "restore their service now".to_owned(),
+    };
     if evidence.regions_with_lost_majority(status).contains(&region) {
         return NextStep::admin(
             format!(
-                "start its nodes, or only if {region} is permanently lost and all its nodes are stopped"
+                "start its nodes, or only if {region} is permanently lost and all its nodes are stopped, {action}"
             ),
-            format!("region fail {region} --without-majority"),
+            format!("region fail {region} --without-majority{force}"),
         );
     }
     NextStep::admin(
-        format!("unless {region} is about to return, restore their service now"),
-        format!("region fail {region}"),
+        format!("unless {region} is about to return, {action}"),
+        format!("region fail {region}{force}"),
     )
 }
 
@@ -154,6 +166,7 @@ mod tests {
                 table: "orders".into(),
                 silent_regions: vec![other.into()],
                 resumes_if_lost: true,
+                standby: None,
                 stops_in_ms: None,
             }],
             triggers: vec![TriggerProgress {
@@ -205,6 +218,14 @@ mod tests {
         evidence.set_regions(vec![votes("us"), votes("eu")]);
         let step = report(&status, &evidence).problems[0].next.to_string();
         assert!(step.ends_with("region fail us --without-majority"), "{step}");
+    }
+
+    #[test]
+    fn the_step_for_the_last_serving_region_names_its_standby() {
+        let mut status = merged(vec![alone(2)]);
+        status.unavailable_tables[0].standby = Some("eu".into());
+        let step = report(&status, &Evidence::of([&status])).problems[0].next.to_string();
+        assert!(step.contains("reactivate eu") && step.ends_with("region fail us"), "{step}");
     }
 
     #[test]

@@ -49,6 +49,11 @@ impl<'e> Loss<'e> {
         Loss { region, before, after, marked, is_automatic }
     }
 
+    /// Whether the cluster replaces the region by a standby without an operator.
+    pub(super) fn reactivates_standby(&self) -> bool {
+        self.is_automatic && self.marked.reactivated.is_some()
+    }
+
     pub(super) fn verdict(&self, router: &RouterStatus, table: &Table<'e>) -> Verdict<'e> {
         let before = self.before.write(router, table).ok();
         let (path, obstacle) = match self.after.write(router, table) {
@@ -65,7 +70,14 @@ impl<'e> Loss<'e> {
             ));
         }
         if let Some(obstacle) = obstacle.filter(|_| !self.is_automatic) {
-            return needs_operator(path.region, self.reason(obstacle), &[self.fail_command()]);
+            let mut reason = self.reason(obstacle);
+            if let Some(standby) =
+                self.marked.reactivated.filter(|_| self.after.has_unsafe_standby())
+            {
+                reason +=
+                    &format!(", and {standby}, which would be reactivated, may lack many writes");
+            }
+            return needs_operator(path.region, reason, &[self.fail_command()]);
         }
         let is_unaffected =
             obstacle.is_none() && before == Some(path) && !self.votes_in(table, path);
@@ -94,6 +106,9 @@ impl<'e> Loss<'e> {
             if regions.len() > 1 {
                 first.push_str(" --force");
             }
+        }
+        if let Some(last) = commands.last_mut().filter(|_| self.after.has_unsafe_standby()) {
+            last.push_str(" --force");
         }
         // Without a majority, the first command may wait for the others.
         commands.join(if has_majority { " && " } else { " & " })
@@ -125,24 +140,7 @@ impl<'e> Loss<'e> {
                 let failback = format!("meridian admin region failback {region}");
                 needs_operator(region, reason, &[fail, failback])
             }
-            (Obstacle::NoRegion, ..) if !self.after.has_serving_region() => {
-                let mut regions = self.after.region_names().into_iter();
-                match regions.find(|it| self.after.is_up(it) && table.id_in(it).is_some()) {
-                    Some(standby) => needs_operator(standby, reason, &[self.replace_last(standby)]),
-                    None => unavailable(reason),
-                }
-            }
             _ => unavailable(reason),
-        }
-    }
-
-    /// Returns a region to service in place of the last one that took traffic. The failback waits for the second command.
-    fn replace_last(&self, standby: &str) -> String {
-        let fail = format!("meridian admin region fail {}", self.region);
-        let replace = format!("meridian admin region failback {standby} & {fail} --force");
-        match self.after.has_global_majority() {
-            true => replace,
-            false => format!("{fail} --without-majority; {replace}"),
         }
     }
 

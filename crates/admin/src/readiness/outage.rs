@@ -33,6 +33,7 @@ pub fn unavailable_tables(
             table: table.name.to_owned(),
             silent_regions: silent_regions.clone(),
             resumes_if_lost: marked.write(&router, table).is_ok(),
+            standby: marked.reactivated.map(str::to_owned),
             stops_in_ms,
         });
     }

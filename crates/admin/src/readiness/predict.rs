@@ -50,7 +50,7 @@ fn of_loss(loss: &Loss<'_>) -> RegionReadiness {
 }
 
 fn check_control(loss: &Loss<'_>, row: &mut RegionReadiness) {
-    if !loss.after.has_serving_region() {
+    if !loss.after.has_serving_region() && !loss.reactivates_standby() {
         row.problems
             .push("no other region takes traffic; add a region, or fail one back".to_owned());
     } else if !loss.after.has_global_majority() {
@@ -79,6 +79,10 @@ fn check_region(loss: &Loss<'_>, region: &str, row: &mut RegionReadiness) {
         return;
     }
     let Some(view) = cluster.view(region) else {
+        // A cluster file need not list a witness, which has no tables to check.
+        if world.is_witness(region) {
+            return;
+        }
         row.problems.push(format!(
             "the tables of {region} were not checked, because none of its nodes reported them; use a cluster file \
              that lists all regions, and upgrade their nodes"
@@ -103,7 +107,8 @@ fn check_region(loss: &Loss<'_>, region: &str, row: &mut RegionReadiness) {
 
 fn check_routers(loss: &Loss<'_>, row: &mut RegionReadiness) {
     let routers = &loss.after.cluster.evidence.routers;
-    let targets = Vec::from_iter(routers.iter().map(|(_, router)| loss.after.target(router)));
+    let world = if loss.reactivates_standby() { &loss.marked } else { &loss.after };
+    let targets = Vec::from_iter(routers.iter().map(|(_, router)| world.target(router)));
     let (mut is_split, mut may_split) = (false, false);
     for (at, (url, router)) in routers.iter().enumerate() {
         row.routers.push(RouterOutlook {
@@ -111,7 +116,7 @@ fn check_routers(loss: &Loss<'_>, row: &mut RegionReadiness) {
             traffic_now: router.region.clone(),
             traffic_then: targets[at].map(str::to_owned),
         });
-        if targets[at].is_none() && loss.after.has_serving_region() {
+        if targets[at].is_none() && world.has_serving_region() {
             row.problems.push(format!(
                 "the router at {url} has no region to move to; add one to its `regions`, or fail back those that it has left"
             ));

@@ -247,13 +247,57 @@ fn an_incomplete_replica_serves_only_through_a_complete_one() {
     case.expect("a", Unavailable, "", "");
 }
 
-#[test]
-fn an_evacuated_region_does_not_take_over_by_itself() {
-    let mut case = Case::global("ab").with_routers(&["bc"]).automatic();
+/// The table is in `a` and `b`, and `a` is Evacuated and current. The router does not list `c`.
+fn evacuated() -> Case {
+    let mut case = Case::global("ab").with_routers(&["b"]);
     case.evidence.routers[0].1.regions.extend(router("a").regions);
     case.shared.regions[0].state = RegionState::Evacuated;
     case.table().replicas[0].heir = Some("b".to_owned());
-    case.expect("b", NeedsOperator, "a", "meridian admin region failback a");
+    case.table().successors = names("b");
+    case.copy("a").lag_ms.insert("b".to_owned(), 100);
+    case
+}
+
+#[test]
+fn a_current_evacuated_region_replaces_the_last_serving_one() {
+    for is_witness in [false, true] {
+        let mut case = evacuated();
+        case.shared.regions[2].is_witness = is_witness;
+        case.table().write_region = Some("b".to_owned());
+        case.expect("b", NeedsOperator, "a", "meridian admin region fail b");
+        let mut case = case.automatic();
+        case.expect("b", FailsOver, "a", "");
+        assert!(case.loss("b").is_ready, "{:?}", case.loss("b").problems);
+        case.shared.global_voters = vec![2];
+        case.expect("b", NeedsOperator, "a", "meridian admin region fail b --without-majority");
+    }
+}
+
+#[test]
+fn a_standby_that_is_behind_or_lost_needs_an_operator() {
+    let mut case = evacuated().automatic();
+    case.copy("a").lag_ms.clear();
+    case.expect("b", NeedsOperator, "a", "meridian admin region fail b --force");
+    let mut case = evacuated().automatic();
+    case.shared.regions[0].state = RegionState::Lost;
+    case.expect("b", NeedsOperator, "a", "meridian admin region fail b --force");
+}
+
+#[test]
+fn an_outage_of_the_last_serving_region_names_its_standby() {
+    let mut case = evacuated();
+    case.shared.regions[2].is_witness = true;
+    case.kill(2);
+    let row = unavailable_tables(&case.evidence(), "a", 9_000).remove(0);
+    assert_eq!((row.resumes_if_lost, row.standby.as_deref()), (true, Some("a")));
+}
+
+#[test]
+fn a_witness_need_not_report_its_tables() {
+    let mut case = Case::global("ab").with_routers(&["ab"]);
+    case.shared.regions[2].is_witness = true;
+    case.node("c").view = None;
+    assert!(case.loss("a").is_ready, "{:?}", case.loss("a").problems);
 }
 
 #[test]

@@ -7,6 +7,7 @@
 
 use super::evidence::{Cluster, Table};
 use crate::types::{GlobalTableFacts, RegionState, ReplicaState, RoutedRegion, RouterStatus};
+use meridian_control::global::STANDBY_LAG_MS_MAX;
 use std::collections::BTreeSet;
 
 /// Why a write fails.
@@ -51,6 +52,8 @@ pub(super) struct World<'e> {
     /// The regions in which no node lives.
     silent: BTreeSet<&'e str>,
     lost: BTreeSet<&'e str>,
+    /// The standby that has replaced the last serving region.
+    pub reactivated: Option<&'e str>,
 }
 
 fn routed<'r>(router: &'r RouterStatus, region: &str) -> Option<&'r RoutedRegion> {
@@ -61,7 +64,7 @@ impl<'e> World<'e> {
     /// The cluster as it is, except that the nodes of `gone` have died.
     pub(super) fn without(cluster: &'e Cluster<'e>, gone: Option<&str>) -> World<'e> {
         let (live, up, silent, lost) = Default::default();
-        let mut world = World { cluster, live, up, silent, lost };
+        let mut world = World { cluster, live, up, silent, lost, reactivated: None };
         for region in cluster.regions() {
             let (name, mut live) = (region.name.as_str(), region.nodes.clone());
             live.retain(|id| gone != Some(name) && cluster.live.contains(id));
@@ -81,10 +84,59 @@ impl<'e> World<'e> {
     /// The same after the silent regions were marked Lost, unless the global group would refuse that.
     pub(super) fn marked(&self) -> World<'e> {
         let mut marked = self.clone();
-        if self.has_serving_region() {
+        marked.reactivated = self.standby();
+        if let Some(standby) = marked.reactivated {
+            marked.lost.remove(standby);
+        }
+        if marked.has_serving_region() {
             marked.lost.extend(self.silent.iter().copied());
         }
         marked
+    }
+
+    /// Whether `other` has a replica of one of the global tables of `region`, or there is no such table.
+    fn has_tables_of(&self, other: &str, region: &str) -> bool {
+        let has = |table: &GlobalTableFacts, name: &str| {
+            table.replicas.iter().any(|it| it.region == name)
+        };
+        let tables = self.cluster.newest.global_tables.iter().filter(|table| has(table, region));
+        let mut tables = tables.peekable();
+        tables.peek().is_none() || tables.any(|table| has(table, other))
+    }
+
+    /// A silent region whose traffic no running region in service could take.
+    fn last_serving(&self) -> Option<&'e str> {
+        self.unmarked().into_iter().find(|failed| {
+            let replaces =
+                |other: &&str| self.takes_traffic(other) && self.has_tables_of(other, failed);
+            self.takes_traffic(failed) && !self.up.iter().any(replaces)
+        })
+    }
+
+    /// The region that is reactivated in its place, as `control::global::last_region` chooses it.
+    fn standby(&self) -> Option<&'e str> {
+        let failed = self.last_serving()?;
+        let mut names = self.region_names();
+        names
+            .retain(|name| self.is_up(name) && !self.takes_traffic(name) && !self.is_witness(name));
+        names.retain(|name| self.has_tables_of(name, failed) || !self.has_serving_region());
+        names.into_iter().min_by_key(|name| (!self.has_tables_of(name, failed), self.is_lost(name)))
+    }
+
+    /// Whether there is a standby that is Lost, or is not known to be current.
+    pub(super) fn has_unsafe_standby(&self) -> bool {
+        let Some((failed, standby)) = self.last_serving().zip(self.standby()) else { return false };
+        let is_behind = |table: &Table<'e>| {
+            let is_replicated = table.global.is_some_and(|global| !global.is_strong)
+                && table.is_complete_in(failed)
+                && table.is_complete_in(standby);
+            is_replicated && table.lag_ms(failed, standby).is_none_or(|ms| ms >= STANDBY_LAG_MS_MAX)
+        };
+        self.is_lost(standby) || self.cluster.tables.values().any(is_behind)
+    }
+
+    pub(super) fn is_witness(&self, region: &str) -> bool {
+        self.cluster.region(region).is_some_and(|region| region.is_witness)
     }
 
     /// The oldest first.
@@ -111,7 +163,9 @@ impl<'e> World<'e> {
 
     pub(super) fn takes_traffic(&self, region: &str) -> bool {
         let state = self.cluster.region(region).map(|region| &region.state);
-        !self.is_lost(region) && matches!(state, Some(RegionState::Active | RegionState::Draining))
+        let is_in_service = matches!(state, Some(RegionState::Active | RegionState::Draining))
+            || self.reactivated == Some(region);
+        is_in_service && !self.is_lost(region) && !self.is_witness(region)
     }
 
     pub(super) fn has_serving_region(&self) -> bool {
@@ -139,7 +193,13 @@ impl<'e> World<'e> {
         let is_evacuated = |name: &str| {
             self.cluster.region(name).is_some_and(|it| it.state == RegionState::Evacuated)
         };
+        let is_replaced = self.last_serving().is_none_or(|failed| {
+            self.standby().is_some_and(|standby| self.has_tables_of(standby, failed))
+                && !self.has_unsafe_standby()
+                && self.cluster.newest.has_takeovers
+        });
         self.cluster.nodes.iter().all(|node| node.has_auto_policy)
+            && is_replaced
             && self.has_global_majority()
             && reporters * 2 > others.len().saturating_sub(1)
             && !self.unmarked().into_iter().any(is_evacuated)
@@ -172,6 +232,7 @@ impl<'e> World<'e> {
     /// The regions that can take a router's traffic, in the order in which it tries them.
     fn usable(&self, router: &RouterStatus) -> Vec<&'e str> {
         let mut order = vec![router.region.as_str()];
+        order.extend(self.reactivated);
         match &router.failover_order {
             Some(others) => order.extend(others.iter().map(String::as_str)),
             // The router is of an earlier release, or only its metrics could be read.
@@ -249,6 +310,10 @@ impl<'e> World<'e> {
         let writer = global.write_region.as_deref()?;
         let mut successors = global.successors.iter().map(String::as_str);
         let successor = successors.find(|region| !self.is_lost(region));
+        let is_complete = |name: &&str| {
+            global.replicas.iter().any(|it| it.region == *name && it.state == ReplicaState::Active)
+        };
+        let successor = successor.or(self.reactivated.filter(is_complete));
         Some(successor.filter(|_| self.is_lost(writer)).unwrap_or(writer))
     }
 
@@ -298,6 +363,7 @@ impl<'e> World<'e> {
         };
         let replica = global.replicas.iter().find(|replica| replica.region == region);
         match replica.and_then(|replica| replica.heir.as_deref()) {
+            Some(_) if self.reactivated == Some(region) => Ok(region),
             Some(heir) if self.is_up(heir) => Ok(heir),
             Some(_) => Err(Obstacle::Frozen(region)),
             None => Ok(region),

@@ -19,7 +19,7 @@ pub struct FailRequest {
     /// Recreate the global group if it has lost its majority.
     #[serde(default)]
     pub without_majority: bool,
-    /// Proceed even if the region responds.
+    /// Proceed even if the region responds, or the region that would be reactivated in its place is not current.
     #[serde(default)]
     pub force: bool,
 }
@@ -30,6 +30,11 @@ pub struct RegionFailed {
     pub region: String,
     pub state: RegionState,
     pub epoch: u64,
+    /// The region that became Active in its place, because no other served its tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reactivated: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,8 @@ requests!(
     RemoveNodeRequest,
     AddRegionRequest,
     FillRequest,
-    RemoveRegionRequest
+    RemoveRegionRequest,
+    RoleRequest
 );
 responses!(
     Bootstrapped,
@@ -23,7 +24,8 @@ responses!(
     RegionAdded,
     Fill,
     TableFill,
-    RegionRemoved
+    RegionRemoved,
+    RoleSet
 );
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,4 +163,20 @@ pub struct RegionRemoved {
     pub tables: Vec<String>,
     /// The tables that had no other replica.
     pub gone: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RoleRequest {
+    /// False makes it a data region.
+    pub is_witness: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RoleSet {
+    pub region: String,
+    pub is_witness: bool,
+    /// False if the region had this role already.
+    pub changed: bool,
 }

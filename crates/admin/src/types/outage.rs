@@ -10,6 +10,9 @@ pub struct UnavailableTable {
     pub silent_regions: Vec<String>,
     /// Whether it accepts writes again once those regions are marked Lost.
     pub resumes_if_lost: bool,
+    /// The region that marking them Lost would reactivate, because no other serves their tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<String>,
     /// Set while it still accepts writes: the time until it reaches its RPO limit.
     pub stops_in_ms: Option<u64>,
 }

@@ -80,6 +80,9 @@ pub struct RegionFacts {
     pub name: String,
     pub state: RegionState,
     pub evacuated_to: Option<String>,
+    /// It votes, but has no tables and takes no traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
     pub nodes: Vec<u64>,
 }
 

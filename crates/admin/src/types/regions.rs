@@ -60,6 +60,9 @@ pub struct Region {
     /// A rebuild has filled the tables of this incarnation, so routers may return to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rebuild_completed: bool,
+    /// It votes, but has no tables and takes no traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
     /// Null below feature level 3.
     pub handover: Option<Handover>,
     /// Where a Draining region sends its traffic.

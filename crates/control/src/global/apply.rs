@@ -92,6 +92,7 @@ impl GlobalState {
             Command::ConfirmLoss { region, expected_epoch } => {
                 self.confirm_loss(region, *expected_epoch)
             }
+            Command::SetWitness { region, is_witness } => self.set_witness(region, *is_witness),
             Command::ReportSilence { by, about, since_ms, at_ms } => {
                 self.report_silence(by, about, *since_ms, *at_ms)
             }
@@ -181,6 +182,7 @@ impl GlobalState {
             restored_ms: None,
             handover: Handover::default(),
             automatic_loss: None,
+            is_witness: false,
         };
         self.regions.insert(name.to_owned(), record);
         Ok(Done::Region(id))
@@ -261,13 +263,14 @@ impl GlobalState {
         if !active || target == name {
             return Err(Refusal::BadTarget);
         }
+        self.check_not_witness(target)?;
         let refusal = |table| RouteRefusal::IsWriteRegion { table, region: name.to_owned() };
         self.written_in(name, target).pop_first().map_or(Ok(()), |table| Err(refusal(table).into()))
     }
 
     /// True when a region other than `name` takes traffic.
     pub(super) fn another_serves(&self, name: &str) -> bool {
-        self.regions.iter().any(|(other, region)| other != name && region.status.takes_traffic())
+        self.regions.iter().any(|(other, region)| other != name && region.takes_traffic())
     }
 
     fn report_silence(

@@ -79,6 +79,7 @@ impl GlobalState {
             | Command::Deliveries(_)
             | Command::MarkLostAutomatically { .. }
             | Command::ConfirmLoss { .. }
+            | Command::SetWitness { .. }
             | Command::BackupPlan(_)
             | Command::Objective { .. }
             | Command::Trigger { .. }
@@ -113,6 +114,7 @@ impl GlobalState {
         if !self.regions.contains_key(region) {
             return Err(Refusal::RegionNotFound);
         }
+        self.check_not_witness(region)?;
         let named = self.tables.get(name);
         if let Some(known) = named.or_else(|| self.tables.by_id(id)) {
             let same = named.is_some()
@@ -147,6 +149,7 @@ impl GlobalState {
         if !record.status.is_active() {
             return Err(Refusal::IllegalMove { from: record.status.clone() });
         }
+        self.check_not_witness(region)?;
         let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
         let keeps_partial = self.has_takeovers();
         let inherited =

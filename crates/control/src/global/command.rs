@@ -280,6 +280,11 @@ pub enum Command {
         region: String,
         expected_epoch: u64,
     },
+    /// Makes a region a witness, or a data region again. Requires `Feature::WitnessRole`.
+    SetWitness {
+        region: String,
+        is_witness: bool,
+    },
 }
 
 stored::stored!(Command);
@@ -417,6 +422,8 @@ pub enum Refusal {
         "the table has lost its last complete replica; delete it, or accept what is left with `meridian admin table promote`"
     )]
     Partial,
+    #[error("{region} is a witness, which has no tables and takes no traffic")]
+    Witness { region: String },
 }
 
 /// The answer to a command.

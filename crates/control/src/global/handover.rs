@@ -79,7 +79,7 @@ impl GlobalState {
         let sources = self.regions.iter().filter(|(name, other)| {
             let is_missed = target.handover.missed_evacuations.contains(*name);
             *name != region
-                && (other.status.takes_traffic() || is_missed && other.status != RegionStatus::Lost)
+                && (other.takes_traffic() || is_missed && other.status != RegionStatus::Lost)
         });
         sources.map(|(name, _)| name.clone()).collect()
     }

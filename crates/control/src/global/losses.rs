@@ -9,8 +9,9 @@
 //!
 //! Tested below.
 
-use super::{CommandResult, Done, GlobalState, Refusal, RegionStatus};
+use super::{Command, CommandResult, Done, GlobalState, Refusal, RegionStatus};
 use crate::feature_level::Feature;
+use meridian_base::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The votes with which the `auto` policy marked a region Lost.
@@ -23,6 +24,34 @@ pub enum AutomaticLoss {
 }
 
 impl GlobalState {
+    /// The command with which the cluster marks a region Lost by itself. `voters` are those of the global group.
+    pub fn automatic_loss(
+        &self,
+        region: &str,
+        expected_epoch: u64,
+        voters: &[NodeId],
+        at_ms: u64,
+    ) -> Command {
+        let region = region.to_owned();
+        if !self.feature_level.allows(Feature::AutomaticLosses) {
+            return Command::SetRegionState {
+                region,
+                to: RegionStatus::Lost,
+                expected_epoch,
+                at_ms,
+            };
+        }
+        let has_majority = |name: &String| {
+            self.nodes_of(name).filter(|(id, _)| voters.contains(id)).count() * 2 > voters.len()
+        };
+        let decided_by = if self.regions.keys().any(has_majority) {
+            AutomaticLoss::OneRegion
+        } else {
+            AutomaticLoss::SeveralRegions
+        };
+        Command::MarkLostAutomatically { region, expected_epoch, decided_by, at_ms }
+    }
+
     pub(super) fn mark_lost_automatically(
         &mut self,
         name: &str,
@@ -59,7 +88,6 @@ impl GlobalState {
 mod tests {
     use super::*;
     use crate::feature_level::FeatureLevel;
-    use crate::global::Command;
     use crate::global::tests::Cluster;
     use crate::tests::check;
 

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A region's epoch increases by one with each status transition, and every transition is legal.
-//! - Once a region exists, at least one region accepts traffic.
+//! - Once a region exists, at least one region that is not a witness accepts traffic.
 //! - A global table has at least one replica that is Active, unless its last complete replica was removed with a region.
 //! - Region numbers and node ids are never reused.
 //!
@@ -22,6 +22,7 @@ mod deliveries;
 mod drills;
 mod fencing;
 mod handover;
+mod last_region;
 mod lifecycle;
 mod losses;
 mod objectives;
@@ -41,6 +42,7 @@ mod table_moves;
 #[cfg(test)]
 pub(crate) mod tests;
 mod triggers;
+mod witnesses;
 
 use crate::strong::Strong;
 pub use backup_plans::{PlanCommand, TableReport};
@@ -50,6 +52,7 @@ pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use drills::{DrillCommand, Drills};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
+pub use last_region::STANDBY_LAG_MS_MAX;
 pub use losses::AutomaticLoss;
 use meridian_derive::ThreadSafe;
 pub use objectives::{OBJECTIVES_MAX, RecoveryObjective};
@@ -99,6 +102,20 @@ pub struct RegionRecord {
     /// Set while it is Lost or Recovering because of the `auto` policy. Requires `Feature::AutomaticLosses`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub automatic_loss: Option<AutomaticLoss>,
+    /// A witness votes, but serves no clients. Changes do not advance `epoch`. Requires `Feature::WitnessRole`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
+}
+
+impl RegionRecord {
+    /// Whether clients' requests go to the region.
+    pub fn takes_traffic(&self) -> bool {
+        let is_in_service = match self.status {
+            RegionStatus::Active | RegionStatus::Draining { .. } => true,
+            RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering => false,
+        };
+        is_in_service && !self.is_witness
+    }
 }
 
 /// A node of the cluster.

@@ -1,7 +1,7 @@
 //! The `auto` policy, which fails a region when the other regions agree that it is silent.
 //!
 //! Regions report what they see; the state keeps the last report of each. The global group's leader
-//! calls [`GlobalState::regions_to_fail`] and proposes `SetRegionState` with the epoch given there,
+//! calls [`GlobalState::regions_to_fail`] and proposes the loss with the epoch given there,
 //! so that a decision based on stale reports is rejected.
 //!
 //! # Invariants
@@ -47,17 +47,25 @@ impl AutoPolicy {
 }
 
 impl GlobalState {
-    /// The regions that a majority of the others reports silent, each with the epoch to propose
-    /// `Lost` for.
+    /// The regions that a majority of the others reports silent, each with its epoch.
+    pub fn silent_regions(&self, policy: &AutoPolicy, now_ms: u64) -> Vec<(String, u64)> {
+        let silent = self.regions.iter().filter(|(name, region)| {
+            let Some(reports) = self.silences.get(*name) else { return false };
+            can_fall_silent(&region.status) && self.majority_reports(name, reports, policy, now_ms)
+        });
+        silent.map(|(name, region)| (name.clone(), region.epoch)).collect()
+    }
+
+    /// The silent regions that can be marked Lost without reactivating another.
     pub fn regions_to_fail(&self, policy: &AutoPolicy, now_ms: u64) -> Vec<(String, u64)> {
-        let none = BTreeMap::new();
-        let failed = |(name, region): (&String, &RegionRecord)| {
-            let reports = self.silences.get(name).unwrap_or(&none);
-            let agreed = can_fall_silent(&region.status)
-                && self.majority_reports(name, reports, policy, now_ms);
-            (agreed && self.another_serves(name)).then(|| (name.clone(), region.epoch))
-        };
-        self.regions.iter().filter_map(failed).collect()
+        let mut regions = self.silent_regions(policy, now_ms);
+        regions.retain(|(name, _)| !self.is_last_serving(name));
+        regions
+    }
+
+    /// The latest time at which a region that reports the silence of `region` may have heard it.
+    pub fn last_heard_ms(&self, region: &str) -> Option<u64> {
+        self.silences.get(region)?.values().map(|report| report.since_ms).max()
     }
 
     fn majority_reports(
@@ -67,12 +75,12 @@ impl GlobalState {
         policy: &AutoPolicy,
         now_ms: u64,
     ) -> bool {
-        let is_witness = |name: &str, region: &RegionRecord| {
+        let has_vote = |name: &str, region: &RegionRecord| {
             name != about && region.status != RegionStatus::Lost
         };
-        let witnesses = self.regions.iter().filter(|(name, region)| is_witness(name, region));
+        let voters = self.regions.iter().filter(|(name, region)| has_vote(name, region));
         let (mut all, mut agreeing) = (0usize, 0usize);
-        for (name, _) in witnesses {
+        for (name, _) in voters {
             all += 1;
             let agrees = reports.get(name).is_some_and(|report| policy.counts(*report, now_ms));
             agreeing += usize::from(agrees);

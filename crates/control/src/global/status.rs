@@ -75,14 +75,6 @@ impl RegionStatus {
         }
     }
 
-    /// True when clients' requests go there.
-    pub fn takes_traffic(&self) -> bool {
-        match self {
-            RegionStatus::Active | RegionStatus::Draining { .. } => true,
-            RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering => false,
-        }
-    }
-
     /// True for `Active`.
     pub fn is_active(&self) -> bool {
         *self == RegionStatus::Active

@@ -142,6 +142,7 @@ impl GlobalState {
         if !regions.iter().all(|region| self.regions.contains_key(*region)) {
             return Err(Refusal::RegionNotFound);
         }
+        table.replicas.keys().try_for_each(|region| self.check_not_witness(region))?;
         let is_supported = regions.len() == REGIONS
             && snapshot.statuses().count() == REGIONS
             && table.definition.ttl.is_none()

@@ -221,7 +221,7 @@ impl GlobalState {
     /// preferring those that are not being drained.
     pub fn successors(&self, table: &GlobalTable) -> Vec<String> {
         let candidates = self.regions.iter().filter(|(name, region)| {
-            region.status.takes_traffic() && table.status_in(name) == Some(ReplicaStatus::Active)
+            region.takes_traffic() && table.status_in(name) == Some(ReplicaStatus::Active)
         });
         let mut candidates = Vec::from_iter(candidates);
         candidates.sort_by_key(|(_, it)| (!it.status.is_active(), it.id.number));

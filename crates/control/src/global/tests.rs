@@ -56,6 +56,22 @@ impl Cluster {
         self.answer(&Command::SetRegionState { region, to, expected_epoch, at_ms: 9 })
     }
 
+    /// Adds a global table with an Active replica in each of the regions. It must precede `Feature::Fencing`.
+    pub(crate) fn add_table(&mut self, name: &str, regions: &[&str]) {
+        self.done(Command::CreateGlobalTable {
+            name: name.to_owned(),
+            table: TableId(self.state.applied().0),
+            definition: definition(),
+            region: regions[0].to_owned(),
+            at_ms: 1,
+        });
+        for region in regions[1..].iter().map(|region| (*region).to_owned()) {
+            let name = name.to_owned();
+            self.done(Command::AddReplica { name: name.clone(), region: region.clone(), at_ms: 1 });
+            self.done(Command::ReplicaActive { name, region, at_ms: 1 });
+        }
+    }
+
     fn status(&self, region: &str) -> RegionStatus {
         self.state.regions()[region].status.clone()
     }
@@ -399,7 +415,7 @@ fn check_growth(before: &GlobalState, after: &GlobalState) {
         let moved = region.status != old.status;
         assert!(!moved || old.status.may_become(&region.status));
     }
-    assert!(after.regions.values().any(|region| region.status.takes_traffic()));
+    assert!(after.regions.values().any(|region| region.takes_traffic()));
     for (name, table) in after.tables.iter() {
         assert!(table.replicas.values().any(|r| r.status == ReplicaStatus::Active), "{name}");
         let old = before.tables.get(name).filter(|old| old.table == table.table);

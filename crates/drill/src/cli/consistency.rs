@@ -29,12 +29,22 @@ pub struct ConsistencyArgs {
     /// The limit of `--consistency bounded`. One second more is the default of --rpo-max [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = rpo_limit)]
     rpo_limit: Option<RpoLimit>,
-    /// The third region of `--consistency strong`, if the cluster file lists two.
+    /// The third region of `--consistency strong`, if there are two data regions [default: the cluster's witness].
     #[arg(long, value_name = "REGION")]
     pub witness: Option<String>,
 }
 
 impl ConsistencyArgs {
+    /// Makes the cluster's only witness the default of `--witness`, if a strong table needs it as its third region.
+    pub fn default_witness(&mut self, witnesses: &[String], data_regions: usize) {
+        if let [witness] = witnesses
+            && self.is_strong()
+            && data_regions + 1 == strong::REGIONS
+        {
+            self.witness.get_or_insert_with(|| witness.clone());
+        }
+    }
+
     /// Refuses flags that do not fit each other, or the regions that get a replica.
     pub fn check(&self, regions: &[&str]) -> anyhow::Result<()> {
         let is_bounded = self.limit().is_some();
@@ -115,6 +125,20 @@ mod tests {
             ("--consistency strong --witness c", 2, Some(0)),
         ] {
             assert_eq!(rpo_max_s(line, regions), Ok(seconds), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_strong_table_in_two_regions_uses_the_witness_of_the_cluster() {
+        for (line, regions, expected) in [
+            ("drill --consistency strong", 2, Some("w")),
+            ("drill --consistency strong --witness x", 2, Some("x")),
+            ("drill --consistency strong", 3, None),
+            ("drill", 2, None),
+        ] {
+            let mut args = Program::parse_from(line.split(' ')).consistency;
+            args.default_witness(&["w".to_owned()], regions);
+            assert_eq!(args.witness.as_deref(), expected, "{line}");
         }
     }
 

@@ -269,15 +269,30 @@ pub async fn cluster_id(cluster: &Cluster) -> Option<String> {
     select_ok(cluster.nodes().map(|(_, node)| ask(node.id))).await.ok().map(|(id, _)| id)
 }
 
-/// A ready node of another region, preferring those that come first in the cluster file.
-pub async fn ready_node_outside(cluster: &Cluster, region: &str) -> anyhow::Result<Admin> {
-    for (_, node) in cluster.nodes().filter(|(other, _)| *other != region) {
+/// The witness regions, according to whichever node responds first. Empty if none responds.
+pub async fn witnesses(cluster: &Cluster) -> Vec<String> {
+    let ask = |node| {
+        Box::pin(async move { Admin::of_node(cluster, node)?.send(&calls::regions()).await })
+    };
+    let asked = Vec::from_iter(cluster.nodes().map(|(_, node)| ask(node.id)));
+    if asked.is_empty() {
+        return Vec::new();
+    }
+    let regions = select_ok(asked).await.map(|(response, _)| response.regions).unwrap_or_default();
+    regions.into_iter().filter(|region| region.is_witness).map(|region| region.name).collect()
+}
+
+/// A ready node, preferring those outside `region`, and then those that come first in the cluster file.
+pub async fn ready_node(cluster: &Cluster, region: &str) -> anyhow::Result<Admin> {
+    let mut nodes = Vec::from_iter(cluster.nodes());
+    nodes.sort_by_key(|(name, _)| *name == region);
+    for (_, node) in nodes {
         let admin = Admin::of_node(cluster, node.id)?;
         if admin.answers("/health/ready").await {
             return Ok(admin);
         }
     }
-    anyhow::bail!("no node outside {region} is ready")
+    anyhow::bail!("no node is ready")
 }
 
 /// Asks every node, because one that was cut off knows only old states.

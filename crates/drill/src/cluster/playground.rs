@@ -43,6 +43,8 @@ pub struct Shape {
     /// Names of the regions, the router's preferred one first.
     pub regions: Vec<String>,
     /// Nodes in each region.
+    /// The name of a further region, which is a witness.
+    pub witness: Option<String>,
     pub nodes_per_region: u16,
     /// Round trip between regions, in milliseconds.
     pub latency_ms: u64,
@@ -92,7 +94,8 @@ impl Ground {
         };
         std::fs::create_dir_all(&data_dir)?;
         let log = data_dir.join(LOG_FILE);
-        let port = free_base_port(shape.regions.len(), shape.nodes_per_region + shape.added_nodes)?;
+        let regions = shape.regions.len() + shape.witness.iter().len();
+        let port = free_base_port(regions, shape.nodes_per_region + shape.added_nodes)?;
         let mut child = command(shape, port, &data_dir, &log)?
             .spawn()
             .context("cannot start the playground")?;
@@ -140,6 +143,7 @@ fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Res
     command
         .args(["playground", "--no-console", "--output", "json"])
         .args(["--regions", &shape.regions.join(",")])
+        .args(shape.witness.iter().flat_map(|witness| ["--witness", witness]))
         .args(["--nodes-per-region", &shape.nodes_per_region.to_string()])
         .args(["--base-port", &port.to_string()])
         .args(["--latency", &format!("{}ms", shape.latency_ms)])

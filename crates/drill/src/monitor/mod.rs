@@ -95,10 +95,13 @@ fn window(text: &str) -> Result<Duration, String> {
 }
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
-pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
+pub async fn run(mut args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
-    let cluster = meridian_admin::members::refreshed(cluster).await;
+    let mut cluster = meridian_admin::members::refreshed(cluster).await;
+    let witnesses = crate::cluster::admin::witnesses(&cluster).await;
+    cluster.regions.retain(|region| !witnesses.contains(&region.name));
+    args.consistency.default_witness(&witnesses, cluster.regions.len());
     let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
     args.consistency.check(&regions)?;
     std::fs::create_dir_all(&args.report)

@@ -48,6 +48,8 @@ pub struct Access {
     pub secret_file: Option<PathBuf>,
     /// `--start-node`.
     pub start_node: Option<String>,
+    /// The regions that [`Access::cluster`] omits even if the file lists them, because they serve no clients.
+    pub witnesses: Vec<String>,
 }
 
 impl Access {
@@ -56,11 +58,14 @@ impl Access {
             file,
             secret_file: args.cluster_secret_file.clone(),
             start_node: args.start_node.clone(),
+            witnesses: Vec::new(),
         }
     }
 
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
-        Cluster::read_whole(&self.file, self.secret_file.as_deref())
+        let mut cluster = Cluster::read_whole(&self.file, self.secret_file.as_deref())?;
+        cluster.regions.retain(|region| !self.witnesses.contains(&region.name));
+        Ok(cluster)
     }
 }
 

@@ -59,7 +59,7 @@ impl Operator {
         Ok((region, claim))
     }
 
-    /// Makes one attempt at an operation, through a node of another region. Returns the stranded writes that a
+    /// Makes one attempt at an operation, if possible through a node of another region. Returns the stranded writes that a
     /// failback lists.
     pub async fn operate(
         &self,
@@ -68,7 +68,7 @@ impl Operator {
     ) -> anyhow::Result<Vec<StrandedWrite>> {
         let cluster = self.access.cluster()?;
         let (region, _) = self.own_state(name).await?;
-        let node = admin::ready_node_outside(&cluster, name).await?;
+        let node = admin::ready_node(&cluster, name).await?;
         let change = match operation {
             Operation::Evacuate => RegionChange::Evacuate,
             Operation::Fail => RegionChange::Fail,

@@ -170,7 +170,8 @@ async fn new_operator(
     progress: &Progress,
     report: &mut Report,
 ) -> anyhow::Result<Operator> {
-    let access = Access::new(ground.file.clone(), args);
+    let mut access = Access::new(ground.file.clone(), args);
+    access.witnesses = crate::cluster::admin::witnesses(&access.cluster()?).await;
     let cluster = access.cluster()?;
     let directory = (!ground.is_temporary()).then(|| journal::directory(args.state_dir.as_deref()));
     if let Some(directory) = &directory {

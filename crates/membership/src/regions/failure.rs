@@ -1,10 +1,18 @@
 //! Marks a region Lost at an operator's request.
+//!
+//! # Invariants
+//!
+//! - The last serving region is replaced only if most of its nodes are silent, and by a standby that is Lost or is not
+//!   current only with `force`.
+//!
+//! Tested below, and by `cluster_tests/regions/last_region.rs` of `meridian-node`.
 
 use crate::regions::state::RegionOperations;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{RegionFailed, RegionState};
-use meridian_control::global::RegionStatus;
-use meridian_replica::errors::unavailable;
+use meridian_control::global::{Command, GlobalState, RegionRecord, RegionStatus};
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replication::failover::standby::Standby;
 use meridian_replication::regions::record;
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -14,7 +22,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl RegionOperations {
-    /// Marks a region Lost.
+    /// Marks a region Lost. If no other serves its tables, it also reactivates a standby.
     pub async fn region_fail(
         &self,
         region: &str,
@@ -30,11 +38,10 @@ impl RegionOperations {
             }
             // A stale state may predate the region's failback.
             if is_confirmed {
-                return Ok(RegionFailed {
-                    region: region.to_owned(),
-                    state: RegionState::Lost,
-                    epoch: known.epoch,
-                });
+                return Ok(failed(
+                    region,
+                    self.confirm_loss(region, &known, override_epoch).await?,
+                ));
             }
             if rt::now() >= deadline {
                 return Err(unavailable(format!(
@@ -52,10 +59,13 @@ impl RegionOperations {
             )));
         }
         let expected = override_epoch.unwrap_or(known.epoch);
-        if force && expected == known.epoch && !self.region_answers(region) {
-            self.activate_successor(region).await?;
-        }
-        let epoch = match self.replication.move_region(region, RegionStatus::Lost, expected).await {
+        let global = self.control.global_state();
+        let standby = self.standby_for(&global, region, force).await?;
+        let marked = match &standby {
+            Some(standby) => self.reactivate(&global, standby, region, expected).await,
+            None => self.replication.move_region(region, RegionStatus::Lost, expected).await,
+        };
+        let epoch = match marked {
             Ok(epoch) => epoch,
             Err(AdminError::Unavailable(why)) => {
                 let global = self.replication.await_global_quorum().await.ok();
@@ -65,30 +75,105 @@ impl RegionOperations {
             }
             Err(error) => return Err(error),
         };
-        Ok(RegionFailed { region: region.to_owned(), state: RegionState::Lost, epoch })
+        let mut response = failed(region, epoch);
+        if let Some(standby) = standby {
+            let missing = standby.missing_writes(region);
+            response
+                .warnings
+                .extend(missing.map(|it| format!("{it}; the failback of {region} merges them")));
+            response.reactivated = Some(standby.name);
+        }
+        Ok(response)
     }
 
-    /// Makes a Recovering region Active if only `failed` takes traffic. Its failback cannot catch up with a region
-    /// that is down, and the last serving region cannot become Lost.
-    async fn activate_successor(&self, failed: &str) -> Result<(), AdminError> {
-        let global = self.control.global_state();
-        if global.regions().iter().any(|(name, it)| name != failed && it.status.takes_traffic()) {
-            return Ok(());
+    /// Makes an automatic loss the operator's own, and returns the epoch of the Lost region.
+    async fn confirm_loss(
+        &self,
+        region: &str,
+        known: &RegionRecord,
+        override_epoch: Option<u64>,
+    ) -> Result<u64, AdminError> {
+        if known.automatic_loss.is_none() || override_epoch.is_some_and(|it| it != known.epoch) {
+            return Ok(known.epoch);
         }
-        for (name, other) in global.regions().iter().filter(|(name, _)| *name != failed) {
-            if other.status == RegionStatus::Recovering
-                && self.replication.confirmed_standing_of(name).await.is_some()
-            {
-                tracing::warn!(
-                    region = name.as_str(),
-                    "activating a recovering region before it has caught up, because no other \
-                     region takes traffic"
-                );
-                self.replication.move_region(name, RegionStatus::Active, other.epoch).await?;
-                break;
-            }
+        let command =
+            Command::ConfirmLoss { region: region.to_owned(), expected_epoch: known.epoch };
+        refused(self.control.global(&command).await)?;
+        Ok(known.epoch + 1)
+    }
+
+    /// The region that must be reactivated, if `failed` is the last that serves its tables.
+    async fn standby_for(
+        &self,
+        global: &GlobalState,
+        failed: &str,
+        force: bool,
+    ) -> Result<Option<Standby>, AdminError> {
+        let nodes = Vec::from_iter(global.nodes_of(failed).map(|(id, _)| id));
+        if !global.is_last_serving(failed) || self.majority_answers(&nodes) {
+            return Ok(None);
         }
-        Ok(())
+        // If this node has not heard the region since it started, that may have served until now.
+        let silent =
+            nodes.iter().filter_map(|id| self.peers.link(*id).silent).min().unwrap_or_default();
+        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
+        let heard_ms = self.options.clock.now_ms().saturating_sub(silent_ms);
+        let heard_ms = heard_ms.max(global.last_heard_ms(failed).unwrap_or(0));
+        let Some(standby) = self.replication.find_standby(global, failed, heard_ms).await else {
+            let mut candidates = global.standbys(failed).into_iter().map(|(name, _)| name);
+            return match candidates.find(|name| global.nodes_of(name).next().is_some()) {
+                Some(name) if !force => Err(AdminError::Refused(format!(
+                    "no other region serves the tables of {failed}, and {name} cannot be reactivated in its place because \
+                     it has no quorum: start its nodes, and repeat the command"
+                ))),
+                _ => Ok(None),
+            };
+        };
+        if force || standby.is_safe() {
+            return Ok(Some(standby));
+        }
+        let problem = if standby.is_current { "is Lost" } else { "is not current" };
+        let missing =
+            standby.missing_writes(failed).map(|it| format!(": {it}")).unwrap_or_default();
+        Err(AdminError::Refused(format!(
+            "no other region serves the tables of {failed}, and {name}, which would be reactivated in its place, \
+             {problem}{missing}. Bring {failed} back, or add --force to serve without the missing writes. New writes to \
+             the same items then overwrite them permanently",
+            name = standby.name
+        )))
+    }
+
+    /// Makes a standby Active and the failed region Lost, and returns the latter's new epoch.
+    async fn reactivate(
+        &self,
+        global: &GlobalState,
+        standby: &Standby,
+        failed: &str,
+        expected_epoch: u64,
+    ) -> Result<u64, AdminError> {
+        let loss = self.replication.move_command(failed, RegionStatus::Lost, expected_epoch);
+        let commands = global.reactivation(&standby.name, loss, self.options.clock.now_ms());
+        // Below feature level 3 they are separate entries, and a refusal of the last would leave the others in effect.
+        global.rehearse(&commands).map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
+        tracing::warn!(
+            region = failed,
+            standby = standby.name,
+            is_current = standby.is_current,
+            "reactivating a standby in place of the last serving region"
+        );
+        for command in commands {
+            refused(self.control.global(&command).await)?;
+        }
+        Ok(expected_epoch + 1)
+    }
+}
+
+fn failed(region: &str, epoch: u64) -> RegionFailed {
+    RegionFailed {
+        region: region.to_owned(),
+        state: RegionState::Lost,
+        epoch,
+        ..RegionFailed::default()
     }
 }
 

@@ -5,4 +5,5 @@ mod failure;
 pub mod operations;
 mod refound;
 mod removal;
+mod role;
 pub mod state;

@@ -98,11 +98,16 @@ async fn execute(cluster: Cluster, args: &AdminArgs, shell: &Shell) -> anyhow::R
             return Ok(());
         }
         AdminCommand::Conflicts { table } => cluster.listing(calls::conflicts(table)).await?,
-        AdminCommand::Cluster(ClusterCommand::Init { nodes, if_needed: false }) => {
-            init::run(&cluster, *nodes).await?
-        }
-        AdminCommand::Cluster(ClusterCommand::Init { nodes, .. }) => {
-            init::if_needed(&cluster, *nodes).await?
+        AdminCommand::Cluster(ClusterCommand::Init { nodes, if_needed, witness }) => {
+            let response = if *if_needed {
+                init::if_needed(&cluster, *nodes).await?
+            } else {
+                init::run(&cluster, *nodes).await?
+            };
+            for region in witness {
+                init::declare_witness(&cluster, region).await?;
+            }
+            response
         }
         AdminCommand::Upgrade(UpgradeCommand::Finalize) => upgrade::finalize(&cluster).await?,
         AdminCommand::Region(command) => regions::run(&cluster, command).await?,

@@ -15,6 +15,9 @@ pub struct PlaygroundArgs {
     /// Names of the regions, the router's preferred one first; at most 9 [default: us-east-1,eu-west-1,ap-northeast-1].
     #[arg(long, value_delimiter = ',', value_parser = region_name)]
     pub regions: Option<Vec<String>>,
+    /// Add a witness: a region of this name with one node and no tables [default regions: us-east-1,eu-west-1].
+    #[arg(long, value_name = "REGION", value_parser = region_name)]
+    pub witness: Option<String>,
     /// Nodes in each region, at most 10 [default: 3].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
     pub nodes_per_region: Option<u16>,

@@ -133,6 +133,7 @@ async fn play(
     supervisor.start_all().await?;
     ready::found(&supervisor).await?;
     ready::wait(&supervisor).await?;
+    ready::declare_witness(&supervisor).await?;
     triggers::apply(&supervisor).await?;
     let mut config = shape.router_config(&folder, args.latency);
     config.tls = tls.clone();

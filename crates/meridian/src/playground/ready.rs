@@ -4,7 +4,7 @@ use super::supervisor::Supervisor;
 use anyhow::{Context, bail};
 use meridian_admin::calls;
 use meridian_admin::client::CallError;
-use meridian_admin::types::{ClusterStatus, InitRequest};
+use meridian_admin::types::{ClusterStatus, InitRequest, RoleRequest};
 use meridian_server::router::Router;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ pub(super) async fn found(supervisor: &Supervisor) -> anyhow::Result<()> {
 /// Waits until every group of every region has a leader.
 pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
-    for region in &supervisor.shape().regions {
+    for region in supervisor.shape().all_regions() {
         let spots: Vec<_> = supervisor.shape().nodes().filter(|s| s.region == *region).collect();
         loop {
             let mut missing = "no node answers".to_owned();
@@ -72,6 +72,22 @@ pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+    Ok(())
+}
+
+/// Gives the witness its role, unless it has that from an earlier run.
+pub(super) async fn declare_witness(supervisor: &Supervisor) -> anyhow::Result<()> {
+    let Some(witness) = &supervisor.shape().witness else { return Ok(()) };
+    let first = supervisor.shape().nodes().next().context("the playground has no nodes")?;
+    let call = calls::set_region_role(witness, &RoleRequest { is_witness: true });
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while let Err(error) = supervisor.admin(&first, BOOTSTRAP_TIMEOUT).send(&call).await {
+        if matches!(error, CallError::Refused { status: 400..500, .. }) || Instant::now() > deadline
+        {
+            return Err(error).with_context(|| format!("cannot make {witness} a witness"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -16,7 +16,6 @@ use meridian_server::config::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,7 +33,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a data folder was made for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shape {
+    /// The data regions.
     pub(super) regions: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) witness: Option<String>,
     pub(super) nodes_per_region: u16,
     pub(super) base_port: u16,
     pub(super) engine: String,
@@ -45,8 +47,10 @@ impl Shape {
     /// What the arguments ask for in `folder`: what is not said is as it was there before.
     pub(super) fn of(args: &PlaygroundArgs, folder: &Path) -> anyhow::Result<Self> {
         let stored = Self::stored(folder)?;
+        let data_regions = REGIONS_DEFAULT.len() - usize::from(args.witness.is_some());
         let was = stored.clone().unwrap_or_else(|| Shape {
-            regions: REGIONS_DEFAULT.map(str::to_owned).to_vec(),
+            regions: REGIONS_DEFAULT.into_iter().take(data_regions).map(str::to_owned).collect(),
+            witness: None,
             nodes_per_region: NODES_PER_REGION_DEFAULT,
             base_port: BASE_PORT_DEFAULT,
             engine: EngineChoice::Lsm.name().to_owned(),
@@ -54,6 +58,7 @@ impl Shape {
         });
         let shape = Shape {
             regions: args.regions.clone().unwrap_or(was.regions),
+            witness: args.witness.clone().or(was.witness),
             nodes_per_region: args.nodes_per_region.unwrap_or(was.nodes_per_region),
             base_port: args.base_port.unwrap_or(was.base_port),
             engine: args.engine.map_or(was.engine, |e| e.name().to_owned()),
@@ -88,12 +93,12 @@ impl Shape {
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        let count = self.regions.len();
+        let count = self.all_regions().count();
         ensure!(
             (1..=REGIONS_MAX).contains(&count),
             "a playground has 1 to {REGIONS_MAX} regions; found {count}"
         );
-        let distinct: BTreeSet<&String> = self.regions.iter().collect();
+        let distinct: BTreeSet<&String> = self.all_regions().collect();
         ensure!(distinct.len() == count, "a region is named twice");
         ensure!(
             (1..=NODES_PER_REGION_MAX).contains(&self.nodes_per_region),
@@ -110,6 +115,10 @@ impl Shape {
         if self.regions != stored.regions {
             return differs("regions", stored.regions.join(","), self.regions.join(","));
         }
+        if self.witness != stored.witness {
+            let name = |shape: &Shape| shape.witness.clone().unwrap_or_else(|| "none".to_owned());
+            return differs("witness", name(stored), name(self));
+        }
         if self.nodes_per_region != stored.nodes_per_region {
             let (was, is) = (stored.nodes_per_region, self.nodes_per_region);
             return differs("nodes per region", was.to_string(), is.to_string());
@@ -120,19 +129,29 @@ impl Shape {
         Ok(())
     }
 
+    /// The data regions, and then the witness.
+    pub(super) fn all_regions(&self) -> impl Iterator<Item = &String> {
+        self.regions.iter().chain(&self.witness)
+    }
+
     /// Every node, in order of regions.
     pub(super) fn nodes(&self) -> impl Iterator<Item = Spot> + '_ {
-        self.spots(0..self.nodes_per_region)
+        self.spots().filter(|spot| self.is_initial(spot))
     }
 
     /// The nodes that `admin node start` can create in addition.
     pub(super) fn spares(&self) -> impl Iterator<Item = Spot> + '_ {
-        self.spots(self.nodes_per_region..NODES_PER_REGION_MAX)
+        self.spots().filter(|spot| !self.is_initial(spot))
     }
 
-    fn spots(&self, numbers: Range<u16>) -> impl Iterator<Item = Spot> + '_ {
-        (0u16..).zip(&self.regions).flat_map(move |(i, region)| {
-            numbers.clone().map(move |j| Spot {
+    fn is_initial(&self, spot: &Spot) -> bool {
+        let is_witness = self.witness.as_ref() == Some(&spot.region);
+        spot.number < if is_witness { 1 } else { self.nodes_per_region }
+    }
+
+    fn spots(&self) -> impl Iterator<Item = Spot> + '_ {
+        (0u16..).zip(self.all_regions()).flat_map(move |(i, region)| {
+            (0..NODES_PER_REGION_MAX).map(move |j| Spot {
                 id: u64::from(10 * i + j) + 1,
                 region: region.clone(),
                 number: j,
@@ -294,6 +313,7 @@ mod tests {
     fn args() -> PlaygroundArgs {
         PlaygroundArgs {
             regions: None,
+            witness: None,
             nodes_per_region: None,
             base_port: None,
             data_dir: None,
@@ -329,6 +349,7 @@ mod tests {
     fn no_two_listeners_of_the_largest_playground_share_a_port() {
         let shape = Shape {
             regions: (0..9).map(|i| format!("r{i}")).collect(),
+            witness: None,
             nodes_per_region: 10,
             base_port: 8000,
             engine: "lsm".to_owned(),
@@ -339,6 +360,15 @@ mod tests {
         let ports: Vec<u16> = of_nodes.chain([8090, 8091, 8190, 8290]).collect();
         let distinct: BTreeSet<u16> = ports.iter().copied().collect();
         assert_eq!(distinct.len(), ports.len());
+    }
+
+    #[test]
+    fn a_witness_has_one_node_and_is_unknown_to_the_router() {
+        let folder = tempfile::tempdir().unwrap();
+        let args = PlaygroundArgs { witness: Some("witness".to_owned()), ..args() };
+        let shape = Shape::of(&args, folder.path()).unwrap();
+        assert_eq!(Vec::from_iter(shape.nodes().map(|spot| spot.id)), [1, 2, 3, 11, 12, 13, 21]);
+        assert_eq!(shape.router_config(folder.path(), Duration::ZERO).regions.len(), 2);
     }
 
     #[test]

@@ -270,7 +270,7 @@ impl Supervisor {
     }
 
     fn regions(&self, children: &BTreeMap<u64, Kept>) -> Vec<Region> {
-        let regions = self.shape.regions.iter().map(|name| {
+        let regions = self.shape.all_regions().map(|name| {
             let nodes: Vec<Node> = self
                 .spots()
                 .filter(|spot| spot.region == *name)

@@ -101,7 +101,10 @@ impl RegionMonitor {
     fn is_withdrawn(&mut self, node: &NodeContext, own: &RegionHealth) -> bool {
         let (global, mut others) = (node.control.global_state(), node.performance.other_regions());
         others.retain(|other| {
-            global.regions().get(&other.region).is_some_and(|record| record.status.is_active())
+            global
+                .regions()
+                .get(&other.region)
+                .is_some_and(|record| record.status.is_active() && !record.is_witness)
                 && !node.notices.covers(&other.region)
         });
         let has_notice = node.notices.covers(&own.region);

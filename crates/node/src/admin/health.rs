@@ -10,6 +10,9 @@ use meridian_control::health::RegionHealth;
 pub fn region_ready(node: &Node) -> Result<(), String> {
     node.readiness.ready()?;
     let global = node.control.global_state();
+    if global.is_witness(&node.options.region) {
+        return Err("the region is a witness".to_owned());
+    }
     let status = global.regions().get(&node.options.region).map(|record| &record.status);
     if let Some(
         status @ (RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering),

@@ -242,6 +242,9 @@ impl AdminBackend for Node {
             AdminCall::RegionFill { region, tables } => {
                 self.replication.fill(&region, tables, None).await?.to_json()
             }
+            AdminCall::RegionRole { region, is_witness } => {
+                self.regions.set_role(&region, is_witness).await?.to_json()
+            }
             AdminCall::RegionRemove { region, force } => {
                 self.regions.region_remove(&region, force).await?.to_json()
             }

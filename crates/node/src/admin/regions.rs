@@ -49,6 +49,7 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
             restored_ms: region.restored_ms,
             incarnation: region.id.incarnation.into(),
             rebuild_completed: global.has_completed_rebuild(name),
+            is_witness: region.is_witness,
             handover: has_handovers.then_some(&region.handover).map(Into::into),
             target,
             silent_to: silent,

@@ -49,11 +49,12 @@ impl NodeContext {
         definition: TableDefinition,
         origin: TableOrigin,
     ) -> Result<CommandResult, ChangeError> {
-        if !matches!(origin, TableOrigin::Replica(..))
-            && let Some(table) =
-                self.control.global_state().joining_table(name, &self.options.region)
-        {
-            return Ok(Err(Refusal::TableExists { table }));
+        if !matches!(origin, TableOrigin::Replica(..)) {
+            let global = self.control.global_state();
+            global.check_not_witness(&self.options.region)?;
+            if let Some(table) = global.joining_table(name, &self.options.region) {
+                return Ok(Err(Refusal::TableExists { table }));
+            }
         }
         let (mut forced, mut global, mut own, mut restore) = (None, None, Vec::new(), None);
         let mut ranges = KeyRange::full().split_evenly(self.partitions_min(&definition));

@@ -45,7 +45,7 @@ impl Items {
             let region = global.regions().get(name).filter(|it| it.status != RegionStatus::Lost)?;
             let was_left_for_here =
                 region.handover.evacuated_to.as_deref() == Some(catalog.region_name());
-            let is_in_service = region.status.takes_traffic() && !self.notices.is_abandoned(name);
+            let is_in_service = region.takes_traffic() && !self.notices.is_abandoned(name);
             let has_failed = table.failed_sources.contains(name);
             Some((has_failed, !was_left_for_here, !is_in_service, region.id.number, name))
         });

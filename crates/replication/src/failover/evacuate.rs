@@ -23,7 +23,7 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Evacuation, HandoverOutcome, PartitionProof, RegionState};
 use meridian_base::{TableId, boxed};
 use meridian_control::global::operations::{Evacuate, Kind, Operation, Outcome, Work};
-use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
+use meridian_control::global::{Command, GlobalState, GlobalTable, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_runtime as rt;
@@ -374,12 +374,16 @@ impl Replication {
         target: Option<String>,
     ) -> Result<String, AdminError> {
         let others = global.regions().iter().filter(|(name, _)| *name != region);
-        let active = others.filter(|(_, known)| known.status.is_active());
-        let mut active: Vec<_> = active.map(|(name, known)| (known.id.number, name)).collect();
+        let active = others.filter(|(_, known)| known.status.is_active() && !known.is_witness);
+        // A region without these tables may be a witness whose role is not declared.
+        let rank =
+            |name, known: &RegionRecord| (!global.has_tables_of(name, region), known.id.number);
+        let mut active: Vec<_> = active.map(|(name, known)| (rank(name, known), name)).collect();
         active.sort_unstable();
-        let none = || AdminError::Refused(format!("no other region than {region} is Active"));
+        let none = || AdminError::Refused(format!("no other data region than {region} is Active"));
         let is_named = target.is_some();
         let target = target.or_else(|| Some(active.first()?.1.clone())).ok_or_else(none)?;
+        global.check_not_witness(&target).map_err(|it| AdminError::Refused(it.to_string()))?;
         if !record(global, &target)?.status.is_active() || !self.notices.covers(&target) {
             return Ok(target);
         }
@@ -407,6 +411,7 @@ impl Replication {
         target: &str,
     ) -> Result<(), AdminError> {
         let others = global.regions().iter().filter(|(name, _)| *name != region);
+        let others = others.filter(|(_, known)| !known.is_witness);
         let active = others.filter(|(name, known)| known.status.is_active() || *name == target);
         let mut silent = active.map(|(name, _)| name).filter(|name| !self.region_answers(name));
         match silent.next() {

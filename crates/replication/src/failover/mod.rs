@@ -1,6 +1,7 @@
 //! Leaving a region and returning to it: evacuation, the relay of a lost region's changes, failback, the handover
 //! of returning traffic, and the move of single tables.
 
+pub(crate) mod detection;
 pub(crate) mod drain_proof;
 mod drain_start;
 pub mod evacuate;
@@ -10,6 +11,7 @@ pub mod handover;
 mod handover_proof;
 mod namesakes;
 pub mod relay;
+pub mod standby;
 mod stranded;
 pub mod table_move;
 pub(crate) mod takeover;

@@ -20,7 +20,7 @@ impl Replication {
         let (global, own) = (self.control.global_state(), self.tables_in(region).await);
         let restored_ms = record(&global, region)?.restored_ms.unwrap_or(0);
         let others = global.regions().iter().filter(|(name, it)| {
-            *name != region && it.status.takes_traffic() && self.region_answers(name)
+            *name != region && it.takes_traffic() && self.region_answers(name)
         });
         let mut warnings = Vec::new();
         for (other, _) in others {

@@ -118,7 +118,7 @@ impl Replication {
                     return Ok(Some(status));
                 }
                 Some(status) => rt::sleep(POLL_INTERVAL + status.extra_delay()).await,
-                None if !record(&self.control.global_state(), survivor)?.status.takes_traffic() => {
+                None if !record(&self.control.global_state(), survivor)?.takes_traffic() => {
                     return Ok(None);
                 }
                 None if began.elapsed() < QUORUM_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
@@ -192,7 +192,7 @@ fn survivors(global: &GlobalState, region: &str) -> BTreeSet<String> {
     for (_, table, _) in global.tables_of(region) {
         for (name, replica) in &table.replicas {
             let known = global.regions().get(name);
-            let serves = known.is_some_and(|known| known.status.takes_traffic());
+            let serves = known.is_some_and(|known| known.takes_traffic());
             if name != region && replica.status == ReplicaStatus::Active && serves {
                 names.insert(name.clone());
             }

@@ -305,7 +305,7 @@ impl Replication {
             let table = global.routable(name, work.to.as_deref()).map_err(|it| it.to_string())?;
             let targets = global.regions().iter().filter(|(region, record)| {
                 work.to.as_ref().is_none_or(|to| to == *region)
-                    && record.status.takes_traffic()
+                    && record.takes_traffic()
                     && table.status_in(region) == Some(ReplicaStatus::Active)
             });
             targets.for_each(|(target, _)| by_target.entry(target).or_default().push(table));

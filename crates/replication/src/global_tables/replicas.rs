@@ -297,7 +297,7 @@ fn sources<'g>(
     let (serving, away): (Vec<_>, Vec<_>) = complete.partition(|(name, it)| {
         let is_keeper = it.status == RegionStatus::Evacuated
             && it.handover.evacuated_to.as_deref() == Some(node.regions.own());
-        it.status.takes_traffic() || is_keeper && node.region_answers(name)
+        it.takes_traffic() || is_keeper && node.region_answers(name)
     });
     if serving.is_empty() { away } else { serving }
 }

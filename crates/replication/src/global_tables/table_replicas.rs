@@ -158,7 +158,7 @@ impl Replication {
             let record = global.regions().get(region);
             *region != self.options.region
                 && replica.status == ReplicaStatus::Deleting
-                && record.is_some_and(|record| record.status.takes_traffic())
+                && record.is_some_and(|record| record.takes_traffic())
         })
     }
 
@@ -230,7 +230,7 @@ impl Replication {
             Err(error) => {
                 // What is lost cannot be asked, and is let go of.
                 let global = self.control.global_state();
-                let serves = global.regions().get(region).is_some_and(|r| r.status.takes_traffic());
+                let serves = global.regions().get(region).is_some_and(|r| r.takes_traffic());
                 return match serves {
                     true if self.region_answers(region) => Err(error.into()),
                     true => Err(ChangeError::SilentThere(region.clone())),

@@ -13,7 +13,7 @@ use meridian_admin::types::{
     AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
     FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
     RemovePlanRequest, RemoveRegionRequest, RestoreJobId, RestoreRequest, RewrapRequest,
-    SetRpoRequest, SplitRequest, SwapRequest, UntimedFaults,
+    RoleRequest, SetRpoRequest, SplitRequest, SwapRequest, UntimedFaults,
 };
 use meridian_admin::types::{CancelRequest, DescriptionsQuery};
 use meridian_admin::{Body, InvalidBody};
@@ -303,6 +303,9 @@ fn of_region(region: String, verb: &str, body: &Value) -> Result<AdminCall, Unro
                 }
             };
             AdminCall::RegionAddAndFill { region, rebuild, tables }
+        }
+        "role" => {
+            AdminCall::RegionRole { region, is_witness: RoleRequest::from_json(body)?.is_witness }
         }
         "fill" => AdminCall::RegionFill { region, tables: FillRequest::from_json(body)?.tables },
         "remove" => {

@@ -131,7 +131,7 @@ impl Groups {
     fn add_global(&mut self, state: GlobalState, history: usize, depth: u64) -> usize {
         let table = state.tables().get(NAME);
         let record = Record::of(table.map(|it| it.table), table.map(|it| it.snapshot()).as_ref());
-        let serves = REGIONS.map(|name| state.regions()[name].status.takes_traffic());
+        let serves = REGIONS.map(|name| state.regions()[name].takes_traffic());
         let is_retired = REGIONS.map(|name| state.nodes_of(name).next().is_none());
         self.globals.intern(Global { history, depth, record, serves, is_retired, state })
     }

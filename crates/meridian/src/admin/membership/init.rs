@@ -3,14 +3,15 @@
 //! Tested by `tests/operations/cluster/test_command_line.py`.
 
 use crate::admin::ask::Cluster;
-use anyhow::anyhow;
+use crate::admin::membership::regions::{Role, set_role};
+use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use meridian_admin::client::CallError;
 use meridian_admin::types::InitRequest;
 use meridian_admin::{ErrorCode, calls};
 use serde_json::{Value, json};
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -26,6 +27,9 @@ pub enum ClusterCommand {
         /// --timeout.
         #[arg(long)]
         if_needed: bool,
+        /// Make this region a witness; may be repeated.
+        #[arg(long, value_name = "REGION")]
+        witness: Vec<String>,
     },
 }
 
@@ -70,4 +74,23 @@ pub(in crate::admin) async fn if_needed(
         let timeout = humantime::format_duration(cluster.time());
         Err(anyhow!("the bootstrap is not confirmed after {timeout}: {last_reason}"))
     })
+}
+
+/// Retries while the groups of the new cluster elect their leaders.
+pub(in crate::admin) async fn declare_witness(
+    cluster: &Cluster,
+    region: &str,
+) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while let Err(error) = set_role(cluster, region, Role::Witness).await {
+        let is_final =
+            matches!(error.downcast_ref(), Some(CallError::Refused { status: 400..500, .. }));
+        if is_final || began.elapsed() >= cluster.time() {
+            return Err(error).with_context(|| {
+                format!("the cluster is bootstrapped, but {region} is not a witness: see `region set-role`")
+            });
+        }
+        tokio::time::sleep(RETRY_BACKOFF).await;
+    }
+    Ok(())
 }

@@ -4,13 +4,14 @@ use super::write_regions::{self, WriteRegionArgs};
 use crate::admin::ask::{Cluster, is_denied};
 use crate::admin::operations;
 use anyhow::{Context, bail};
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use meridian_admin::fill_progress::FillProgress;
 use meridian_admin::types::{
     AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, FillRequest, RegionAdded,
-    RegionsQuery, RemoveRegionRequest,
+    RegionsQuery, RemoveRegionRequest, RoleRequest, RoleSet,
 };
 use meridian_admin::{Body, calls};
+use meridian_control::feature_level::Feature;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,10 +19,16 @@ use std::time::{Duration, Instant};
 /// Interval between polls of a region's backfill progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Role {
+    Data,
+    Witness,
+}
+
 /// One region.
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// Mark a region Lost.
+    /// Mark a region Lost. If no other serves its tables, reactivate one in its place.
     Fail {
         /// Name of the region.
         region: String,
@@ -32,7 +39,7 @@ pub enum RegionCommand {
         /// recreated.
         #[arg(long)]
         without_majority: bool,
-        /// Proceed even if the region responds.
+        /// Proceed even if the region responds, or the one to reactivate is Lost or not current.
         #[arg(long)]
         force: bool,
     },
@@ -44,6 +51,17 @@ pub enum RegionCommand {
         /// Give it replicas of these tables: `all`, or a comma-separated list.
         #[arg(long, value_name = "TABLES")]
         tables: Option<String>,
+        /// Make it a witness, which votes but has no tables and takes no traffic.
+        #[arg(long, conflicts_with = "tables")]
+        witness: bool,
+    },
+    /// Make a region without tables a witness, or a witness a data region.
+    SetRole {
+        /// Name of the region.
+        region: String,
+        /// The new role.
+        #[arg(value_enum)]
+        role: Role,
     },
     /// Abandon a lost region and backfill new nodes under the same region name.
     Rebuild {
@@ -102,12 +120,12 @@ pub(in crate::admin) async fn run(
                 without_majority: *without_majority,
                 force: *force,
             };
-            let answer =
-                cluster.change(&calls::fail_region(region, &body).verbatim(), Some(region)).await?;
+            let answer = cluster.change(&calls::fail_region(region, &body), Some(region)).await?;
+            print_warnings(&answer.warnings);
             if *without_majority {
                 await_votes(cluster).await?;
             }
-            Ok(answer)
+            Ok(answer.to_json())
         }
         RegionCommand::Evacuate { region, to, abort, keep_regional } => {
             let body = EvacuateRequest {
@@ -126,7 +144,18 @@ pub(in crate::admin) async fn run(
             }
             Ok(answer.to_json())
         }
-        RegionCommand::Add { region, tables } => {
+        RegionCommand::SetRole { region, role } => {
+            Ok(set_role(cluster, region, *role).await?.to_json())
+        }
+        RegionCommand::Add { region, witness: true, .. } => {
+            cluster.feature_level().await?.require(Feature::WitnessRole)?;
+            let answer = add(cluster, region, false, None).await?;
+            set_role(cluster, region, Role::Witness).await.with_context(|| {
+                format!("{region} was added, but is not a witness yet: run `region set-role {region} witness`")
+            })?;
+            added(&answer, &json!([]))
+        }
+        RegionCommand::Add { region, tables, witness: false } => {
             let answer = add(cluster, region, false, tables.as_deref()).await?;
             let tables = match tables {
                 Some(tables) => {
@@ -196,6 +225,15 @@ pub(in crate::admin) async fn run(
             write_regions::offer_return(cluster, answer, write_regions).await
         }
     }
+}
+
+pub(super) async fn set_role(
+    cluster: &Cluster,
+    region: &str,
+    role: Role,
+) -> anyhow::Result<RoleSet> {
+    let request = RoleRequest { is_witness: role == Role::Witness };
+    cluster.change(&calls::set_region_role(region, &request), Some(region)).await
 }
 
 fn print_warnings(warnings: &[String]) {

@@ -53,6 +53,12 @@ fn claim_evacuation() -> DrillCall {
     DrillCall::Renew(RenewLeaseRequest { id: DRILL.to_owned(), version: 1, journal: Some(journal) })
 }
 
+/// Acts as a drill that is about to evacuate `region-1`.
+pub(super) async fn begin_evacuation_drill(node: &Node) {
+    assert!(is_granted(node, acquire(DRILL, LONG_MS)).await);
+    assert!(is_granted(node, claim_evacuation()).await);
+}
+
 async fn evacuate(node: &Node) {
     answered(async || node.replication.evacuate(REGION, None, false).await).await;
 }

@@ -25,7 +25,7 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACTIONS: [Event; 9] = [
+const ACTIONS: [Event; 10] = [
     Event::Evacuation,
     Event::TableKept,
     Event::RegionOutage,
@@ -35,6 +35,7 @@ const ACTIONS: [Event; 9] = [
     Event::FailedWithoutMajority,
     Event::BothRegionsFailed,
     Event::GuestRegion,
+    Event::LastRegionFailed,
 ];
 
 pub async fn run(world: Arc<World>) {
@@ -68,6 +69,12 @@ pub async fn run(world: Arc<World>) {
                     let region = operator.dice.place(2);
                     outage(&mut operator, region, items, true).await;
                 }
+                return_all(&mut operator).await;
+            }
+            Event::LastRegionFailed => {
+                let _only_loss = world.redundancy.lock().await;
+                await_all_active(&mut operator).await;
+                fail_last_region(&mut operator, away, items).await;
                 return_all(&mut operator).await;
             }
             Event::IsolationBeyondRpoLimit => {
@@ -113,6 +120,24 @@ async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>)
     }
     // A panic of the task is reported by the runtime.
     let _ = aborting.await;
+}
+
+/// Evacuates one of two data regions, and then takes the other down. A witness must not count as a third.
+async fn fail_last_region(operator: &mut Session, away: usize, items: Option<TableId>) {
+    let world = Arc::clone(&operator.world);
+    let home = world.plan.home;
+    if let Some(witness) = world.plan.witness().map(|region| REGIONS[region])
+        && world.global().is_some_and(|global| global.is_witness(witness))
+    {
+        // The property `witness` checks that this has no effect.
+        let fill = AdminCall::RegionFill { region: witness.to_owned(), tables: None };
+        let _ = operator.call(|host| host.site.region == home, fill).await;
+    }
+    evacuate(operator, away, items).await;
+    if world.status(away) == Some(RegionStatus::Evacuated) {
+        world.journal.event(Event::LastRegionFailed, REGIONS[home]);
+        outage(operator, home, items, world.plan.witness().is_none()).await;
+    }
 }
 
 /// Separates the region from another for a time, if possible not from the target, so that the evacuation can begin.

@@ -2,11 +2,13 @@
 
 use crate::cluster::operator::failback;
 use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::results;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
+use meridian_control::feature_level::Feature;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +51,7 @@ async fn set_up(world: &Arc<World>) {
             .await;
     }
     operator.await_redundancy().await;
+    declare_witness(&mut operator).await;
     // A proposal can be delayed for longer than the shortened interval, unlike the real one.
     let rolls_shards = |region| world.region_state(region).is_some_and(|it| it.rolls_shards());
     while world.plan.enables(Event::ShardRollover) && !world.plan.regions().all(rolls_shards) {
@@ -61,4 +64,16 @@ async fn set_up(world: &Arc<World>) {
         operator.wait(why).await;
     }
     world.journal.note("the cluster is set up");
+}
+
+/// Below the feature level of the role, the witness is a region without tables.
+async fn declare_witness(operator: &mut Session) {
+    let world = Arc::clone(&operator.world);
+    if let Some(witness) = world.plan.witness()
+        && world.plan.feature_level.allows(Feature::WitnessRole)
+    {
+        let call = AdminCall::RegionRole { region: REGIONS[witness].to_owned(), is_witness: true };
+        operator.insist(|_| true, call).await;
+        world.journal.event(Event::WitnessDeclared, REGIONS[witness]);
+    }
 }

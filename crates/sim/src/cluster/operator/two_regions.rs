@@ -21,7 +21,7 @@ pub async fn fail_without_majority(operator: &mut Session, region: usize) -> boo
             host.node().is_some_and(|node| {
                 let global = node.control.global_state();
                 let own = global.regions().get(REGIONS[survivor]);
-                !global.is_predecessor() && own.is_some_and(|own| !own.status.takes_traffic())
+                !global.is_predecessor() && own.is_some_and(|own| !own.takes_traffic())
             })
         };
         if matches!(why.error, Some(AdminError::Refused(_)))

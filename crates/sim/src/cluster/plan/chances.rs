@@ -47,6 +47,7 @@ impl Plan {
             MajorityOfLogsLost => (is_global, LIKELY),
             RegionRolledBack => (self.strong.is_some_and(|it| !it.changes_mode), LIKELY),
             FailedWithoutMajority => (has(TwoRegions), LIKELY),
+            LastRegionFailed => (regions == 2, usual),
             BothRegionsFailed => (has(TwoRegions), usual),
             IsolationBeyondRpoLimit | ReachableRegionFailed => (self.rpo_limit.is_some(), usual),
             TableKept => (is_global && level >= 4, usual / 2),

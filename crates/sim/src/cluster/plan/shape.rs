@@ -113,6 +113,11 @@ impl Plan {
         0..self.nodes.len()
     }
 
+    /// The region that is only a witness.
+    pub fn witness(&self) -> Option<usize> {
+        self.setting.contains(&Event::WitnessRegion).then(|| self.regions().end)
+    }
+
     /// Any of [`Plan::regions`] but the home region. There must be one.
     pub fn away(&self, dice: &mut Dice) -> usize {
         let regions = self.regions().len();

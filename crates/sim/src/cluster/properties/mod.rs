@@ -7,6 +7,7 @@ pub mod convergence;
 pub mod cursors;
 pub mod health;
 pub mod monitor;
+pub mod roles;
 pub mod routers;
 pub mod rpo_limit;
 pub mod strong;

@@ -4,7 +4,7 @@
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::archive_cursors::ArchiveCursors;
 use crate::cluster::properties::cursors::Cursors;
-use crate::cluster::properties::{rpo_limit, strong};
+use crate::cluster::properties::{roles, rpo_limit, strong};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::{GroupId, Hlc, NodeId};
@@ -42,6 +42,7 @@ pub async fn run(world: Arc<World>) {
             monitor.sample_splits(&world, host.site, node.control.region_state());
             sample_closed_timestamps(&world, &node);
             sample_lost_regions(&world, &node);
+            roles::check(&world, &node);
             cursors.check(&world, host.site, &node);
         }
         rpo_limit::check(&world);

@@ -175,6 +175,7 @@ events! {
         Comparison
         OperationCancelled
         SettingChanged
+        LastRegionFailed
     }
     State {
         RegionFailed
@@ -254,6 +255,8 @@ events! {
         TableSplitCompleted
         DifferenceFound
         ReplicaReplaced
+        WitnessDeclared
+        StandbyReactivated
     }
 }
 
@@ -306,6 +309,7 @@ pub const LOGGED: &[(&str, Event)] = &[
     ("cause=\"load\"", Event::SplitByLoad),
     ("event=\"transaction_recovered\"", Event::TransactionRecovered),
     ("event=\"region_marked_lost\"", Event::RegionLostAutomatically),
+    (" standby=", Event::StandbyReactivated),
     ("event=\"replica_rebuilt\"", Event::ReplicaRebuilt),
     ("event=\"new_incarnation\"", Event::NewIncarnation),
     ("event=\"commit_times_ahead\"", Event::CommitTimesAhead),

@@ -37,8 +37,9 @@ impl<S: Subscriber> Layer<S> for Capture {
         });
         let (journal, process, level) = (&self.0, rt::current_process(), *event.metadata().level());
         let line = format!("node {} {level} {message}{fields}", node_of(process));
-        let state = LOGGED.iter().find(|(part, _)| fields.contains(part)).map(|(_, state)| *state);
-        state.into_iter().for_each(|state| journal.count(state));
+        let mut states = LOGGED.iter().filter(|(part, _)| fields.contains(part)).map(|it| it.1);
+        states.clone().for_each(|state| journal.count(state));
+        let state = states.next();
         let is_expected = state == Some(Event::RivalGroupReported)
             && journal.has_occurred(Event::BothRegionsFailed)
             || state == Some(Event::DifferenceFound) && journal.has_occurred(Event::ReplicaDamaged);

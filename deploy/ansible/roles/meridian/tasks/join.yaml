@@ -14,6 +14,9 @@
       vars: {meridian_service: node}
       ansible.builtin.include_tasks: wait_ready.yaml
 
+    - name: Declare the witnesses
+      ansible.builtin.import_tasks: witnesses.yaml
+
     - name: Start the routers that are not running
       when: meridian_is_router and not meridian_pending.router.is_running
       vars: {meridian_service: router}

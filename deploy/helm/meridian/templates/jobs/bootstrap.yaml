@@ -18,6 +18,11 @@ any volume has data. An upgrade renders the Job only to continue one that has no
   {{- $count = add $count .count }}
 {{- end }}
 {{- $arguments := list "cluster" "init" "--if-needed" (printf "--nodes=%d" (int $count)) (print "--timeout=" .Values.bootstrap.timeout) }}
+{{- range .Values.otherRegions }}
+  {{- if .witness }}
+    {{- $arguments = append $arguments (print "--witness=" .name) }}
+  {{- end }}
+{{- end }}
 {{- $pod := include "meridian.adminPod" (list . (list (int .Values.node.firstId)) $arguments) }}
 {{- /* A Job cannot be changed, so another specification gets another name. */}}
 {{- $suffix := print $pod .Release.Revision | sha256sum | trunc 8 -}}

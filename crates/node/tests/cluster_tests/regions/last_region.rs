@@ -1,0 +1,111 @@
+//! The failure of the last serving region. Region 1 is Evacuated, region 2 serves, and region 3 has no tables.
+
+use super::drills::begin_evacuation_drill;
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, pause_replication};
+use meridian_admin::backend::AdminError;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::{AutomaticLoss, RegionRecord, RegionStatus, STANDBY_LAG_MS_MAX};
+use std::time::Duration;
+
+const STANDBY: &str = "region-1";
+const SERVING: &str = "region-2";
+const SILENT_MS_MIN: u64 = 3_000;
+
+async fn start(level: FeatureLevel, auto_fail_ms: Option<u64>) -> Cluster {
+    let cluster = Cluster::start_at(level, 3, |options| options.auto_fail_ms = auto_fail_ms).await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    cluster
+}
+
+async fn evacuate(cluster: &Cluster) {
+    answered(async || cluster.node(1).replication.evacuate(STANDBY, None, false).await).await;
+    cluster.put(2, "k", "before").await;
+    cluster.shows(1, "k", "before").await;
+}
+
+fn record(cluster: &Cluster, region: &str) -> RegionRecord {
+    cluster.node(1).control.global_state().regions()[region].clone()
+}
+
+async fn stop_serving_region(cluster: &Cluster) {
+    cluster.node(2).stop().await;
+    eventually("it is silent", async || !cluster.node(1).region_answers(SERVING)).await;
+}
+
+async fn assert_reactivated(cluster: &Cluster) {
+    eventually("it is Lost", async || record(cluster, SERVING).status == RegionStatus::Lost).await;
+    assert_eq!(record(cluster, STANDBY).status, RegionStatus::Active);
+    cluster.put(1, "k", "after").await;
+    cluster.shows(1, "k", "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_auto_policy_reactivates_a_current_standby() {
+    for (level, loss) in [(4, None), (5, Some(AutomaticLoss::SeveralRegions))] {
+        let cluster = start(FeatureLevel(level), Some(SILENT_MS_MIN)).await;
+        evacuate(&cluster).await;
+        stop_serving_region(&cluster).await;
+        assert_reactivated(&cluster).await;
+        assert_eq!(record(&cluster, SERVING).automatic_loss, loss);
+        answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
+        eventually("the loss is confirmed", async || {
+            record(&cluster, SERVING).automatic_loss.is_none()
+        })
+        .await;
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_standby_of_a_drill_is_reactivated_under_the_manual_policy() {
+    let cluster = start(FeatureLevel::LATEST, None).await;
+    begin_evacuation_drill(cluster.node(1)).await;
+    evacuate(&cluster).await;
+    stop_serving_region(&cluster).await;
+    assert_reactivated(&cluster).await;
+    eventually("the reports are withdrawn", async || {
+        cluster.node(1).control.global_state().silences().is_empty()
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_command_reactivates_a_current_standby() {
+    for level in [FeatureLevel(2), FeatureLevel::LATEST] {
+        let cluster = start(level, None).await;
+        evacuate(&cluster).await;
+        stop_serving_region(&cluster).await;
+        answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
+        assert_reactivated(&cluster).await;
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
+    let cluster = start(FeatureLevel::LATEST, Some(SILENT_MS_MIN)).await;
+    let node = cluster.node(1);
+    evacuate(&cluster).await;
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
+    cluster.put(2, "k", "missed").await;
+    tokio::time::sleep(Duration::from_millis(STANDBY_LAG_MS_MAX + 3_000)).await;
+    stop_serving_region(&cluster).await;
+    eventually("both regions report it", async || {
+        node.control.global_state().silences().get(SERVING).is_some_and(|by| by.len() == 2)
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(record(&cluster, SERVING).status, RegionStatus::Active);
+
+    let refusal = node.regions.region_fail(SERVING, None, false).await;
+    let Err(AdminError::Refused(text)) = refusal else { panic!("{refusal:?}") };
+    assert!(
+        text.contains("is not current: region-1 may lack") && text.contains("--force"),
+        "{text}"
+    );
+    answered(async || node.regions.region_fail(SERVING, None, true).await).await;
+    assert_reactivated(&cluster).await;
+    cluster.stop().await;
+}
