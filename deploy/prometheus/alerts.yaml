@@ -16,6 +16,14 @@ groups:
         annotations:
           summary: '{{ or $labels.node_region "A region" }} is degraded: most of its partitions cannot commit writes promptly'
           runbook: docs/operations/degraded.md
+      - alert: MeridianRegionNotCurrent
+        expr: max by (node_region) (meridian_region_currency{state!="current"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ or $labels.node_region "A region" }} is catching up or may be stale'
+          runbook: docs/operations/returning-region.md
       - alert: MeridianTrafficMoved
         expr: increase(meridian_router_moves_total[5m]) > 0
         labels:

@@ -96,7 +96,7 @@ impl FromStr for Tokens {
 pub enum Hold {
     /// A handover has fenced one of its tokens.
     Fence,
-    /// It is a transaction, which a region that is being evacuated cannot forward.
+    /// The region can neither evaluate nor forward it: it is a transaction during an evacuation, or the region is catching up.
     Drain,
     /// It was not sent to the current write region of its tables, and cannot be forwarded.
     Table,

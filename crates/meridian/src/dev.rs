@@ -9,7 +9,10 @@ use clap::Args;
 use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
 use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
-use meridian_server::config::{EngineChoice, FailurePolicy, LogFormat, NodeConfig, TlsConfig};
+use meridian_server::config::{
+    EngineChoice, FailurePolicy, LogFormat, NodeConfig, STALE_WAIT_DEFAULT, StaleRegionPolicy,
+    TlsConfig,
+};
 use meridian_server::credentials::Credentials;
 use meridian_server::logging;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -159,6 +162,8 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         disk_free_bytes_min: meridian_server::config::DISK_FREE_BYTES_MIN_DEFAULT,
         busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
         region_failure_policy: FailurePolicy::Manual,
+        stale_region_policy: StaleRegionPolicy::Serve,
+        stale_wait: STALE_WAIT_DEFAULT,
         silence: Duration::from_millis(meridian_server::config::SILENCE_MS_DEFAULT),
         comparison: Default::default(),
         slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,

@@ -7,6 +7,7 @@
 //!   if that has not happened within [`FOREIGN_GRACE_S`]. If the table has a write region, only that deletes.
 //! - An item is deleted only once the writes that other regions made before its expiry have arrived. The delete gets a
 //!   new version, so it would win against a renewal that is still in a backlog.
+//! - Nothing is deleted while the region is not current (`replica::currency`).
 //!
 //! Tested by `cluster_tests/tables/expiry.rs`; the decisions by `meridian_partition`.
 
@@ -104,8 +105,8 @@ impl Expiry {
             interval = SWEEP_INTERVAL;
         }
         let mine: Vec<Due> = due.into_iter().filter(|due| self.is_ours(due)).collect();
-        if !mine.is_empty() {
-            match self.hosted.expire(&self.node.control, mine).await {
+        if !mine.is_empty() && self.node.confirm_current(self.hosted.spec.table).await.is_ok() {
+            match self.hosted.expire(&self.node.control, &self.node.items.currency, mine).await {
                 Ok(_) | Err(Refused::Moving(_)) => {}
                 Err(refused) => return Err(refused.to_string()),
             }
@@ -122,6 +123,9 @@ impl Expiry {
 
     fn due(&self) -> Result<Vec<Due>, String> {
         let received = self.node.received_upto(&self.hosted.spec, &self.hosted.replica.marks());
+        if self.node.items.currency.check_background(self.hosted.spec.table).is_err() {
+            return Ok(Vec::new());
+        }
         let now_s = self.now_s();
         let upto_s = received.map_or(0, |upto| now_s.min(upto.ms() / 1000));
         let upto_s = if rt::is_planted(rt::Planted::EarlyExpiry) { now_s } else { upto_s };

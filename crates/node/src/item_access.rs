@@ -10,6 +10,7 @@ use crate::indexes::await_writes;
 use crate::throughput::throughput_limits::ThroughputLimits;
 use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, Consistency};
+use meridian_api::fencing::{self, Hold};
 use meridian_api::items::capacity::{Consumed, item_read_units};
 use meridian_api::timing;
 use meridian_api::transactions::transact::{
@@ -31,6 +32,7 @@ use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
 use meridian_replica::throughput_buckets::Access;
 use meridian_replica::vectors::fan_out;
+use meridian_runtime as rt;
 use meridian_transactions::Coordinator;
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -95,6 +97,30 @@ impl ItemAccess {
         self.hosting.admission.admit(Class::Point, table, cost).await.map_err(overloaded)
     }
 
+    /// Makes a router hold a write or strong read while this region lacks the writes of others.
+    fn check_current(&self, table: &TableRecord) -> Result<(), BackendError> {
+        let is_routed = || fencing::current().is_some();
+        if table.global.is_none() || !is_routed() || self.items.currency.admits_routed(table) {
+            return Ok(());
+        }
+        fencing::set_hold(Hold::Drain);
+        Err(BackendError::Unavailable { maybe_applied: false })
+    }
+
+    /// As [`ItemAccess::check_current`], and records that the region serves clients.
+    fn admit_strong(&self, table: &TableRecord, access: Access) -> Result<(), BackendError> {
+        self.check_current(table)?;
+        if table.global.is_some() && table.strong().is_none() {
+            let now = Some(rt::now());
+            let mut activity = self.items.currency.activity();
+            activity.request = now;
+            if access == Access::Write {
+                activity.own_write = now;
+            }
+        }
+        Ok(())
+    }
+
     fn account(
         &self,
         (table, access): (TableId, Access),
@@ -116,6 +142,7 @@ impl ItemAccess {
     ) -> Result<WriteOutcome, BackendError> {
         let key = hot_keys::Access::of_item(table, &write.key);
         let result = async {
+            self.admit_strong(table, Access::Write)?;
             self.limits.admit_write(table).await?;
             let cost = admission::cost(1, put_bytes_of(&write));
             let _permit = self
@@ -144,6 +171,7 @@ impl ItemAccess {
         table: &Arc<TableRecord>,
         partitions_max: usize,
     ) -> Result<usize, BackendError> {
+        self.check_current(table)?;
         let keys = probe_keys(&self.catalog(), table, partitions_max);
         let (count, ids) = (keys.len(), [table.id]);
         let admitted = self.items.admit_write(Class::Point, &ids, admission::cost(count, 0));
@@ -169,6 +197,9 @@ impl ItemAccess {
     ) -> Result<GetOutcome, BackendError> {
         let (counted, get) = (hot_keys::Access::of_item(table, &key), Get { key });
         let result = async {
+            if consistency == Consistency::Strong {
+                self.admit_strong(table, Access::Read)?;
+            }
             self.limits.admit(table, None, Access::Read).await?;
             let _permit = self.admit_points(table.id, 1).await?;
             let answer = match consistency {
@@ -209,6 +240,9 @@ impl ItemAccess {
         let (key, strong) =
             (hot_keys::Access::of_page(table, index, &request), consistency == Consistency::Strong);
         let result = async {
+            if strong {
+                self.admit_strong(table, Access::Read)?;
+            }
             self.limits.admit(table, index, Access::Read).await?;
             self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
             if let Some(index) = index {
@@ -268,6 +302,7 @@ impl ItemAccess {
             writes.iter().map(|it| put_bytes_of(&it.write)).sum(),
         );
         let result = async {
+            tables.iter().try_for_each(|table| self.admit_strong(table, Access::Write))?;
             if let Some(reasons) = self.limits.stopped(&tables, Access::Write).await? {
                 return Ok(TransactWriteOutcome::Cancelled(reasons));
             }
@@ -308,6 +343,7 @@ impl ItemAccess {
         let counted: Vec<_> =
             reads.iter().filter_map(|(table, key)| hot_keys::Access::of_item(table, key)).collect();
         let result = async {
+            tables.iter().try_for_each(|table| self.admit_strong(table, Access::Read))?;
             if let Some(reasons) = self.limits.stopped(&tables, Access::Read).await? {
                 return Ok(TransactGetOutcome::Cancelled(reasons));
             }

@@ -120,6 +120,8 @@ pub struct Options {
     /// Marks a region Lost when a majority of the others has not heard of it for so long, ms;
     /// none leaves that to the operator.
     pub auto_fail_ms: Option<u64>,
+    /// How long a region that has been away waits for a current one before it serves anyway; none waits for an operator.
+    pub stale_wait: Option<Duration>,
     /// The replicas of a node that has been unreachable for longer are recreated on other nodes.
     pub repair_delay_ms: u64,
     /// How long an operation may make no progress before it is given up.

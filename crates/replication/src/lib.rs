@@ -20,6 +20,7 @@
 mod announcements;
 pub mod batch;
 pub mod context;
+pub mod currency;
 mod earlier_writes;
 pub mod executions;
 pub mod failover;

@@ -196,6 +196,7 @@ async fn deliver(
 ) -> Result<Delivery, String> {
     let replication_progress = &node.regions.replication_progress;
     let _room = replication_progress.room.acquire().await.map_err(|e| e.to_string())?;
+    node.items.currency.activity().received.insert(batch.region.number, rt::now());
     let merge = |changes| ItemRequest::Replicate(changes, late, link);
     let answers = node.items.scatter(batch.table, batch.changes.clone(), change_key, merge).await;
     let outcomes = answers.map_err(|e| e.to_string())?.into_iter().map(|answer| match answer {

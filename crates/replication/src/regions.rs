@@ -9,6 +9,7 @@
 //! Tested below and by `cluster_tests`.
 
 use crate::announcements::Announcements;
+use crate::currency::state::CurrencyState;
 use crate::executions::Executions;
 use crate::parked::RejectedBatches;
 use crate::paused::Pauses;
@@ -122,6 +123,7 @@ pub struct Regions {
     pub executions: Executions,
     pub(crate) announcements: Arc<Announcements>,
     pub(crate) rejected_batches: RejectedBatches,
+    pub(crate) currency: CurrencyState,
 }
 
 impl Regions {
@@ -134,6 +136,7 @@ impl Regions {
         Regions {
             announcements: Arc::default(),
             rejected_batches: RejectedBatches::default(),
+            currency: CurrencyState::default(),
             pauses: Pauses::new(own.clone(), global.clone()),
             own,
             hosting,

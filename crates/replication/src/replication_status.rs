@@ -174,6 +174,12 @@ impl Replication {
                 let fill = self.fill(&region, tables, Some(FILL_BUDGET)).await;
                 fill.map(RegionsAnswer::Fill).map_err(|error| error.to_string())
             }
+            RegionsRequest::Currency { region } => {
+                // A node that has just resumed from a pause has nothing to report.
+                let report =
+                    self.items.currency.recent().and(self.regions.currency.report(&region));
+                Ok(report.map_or(RegionsAnswer::NotHere, RegionsAnswer::Currency))
+            }
             RegionsRequest::Clock => Ok(RegionsAnswer::Clock(self.clock.wall_ms())),
             RegionsRequest::ReplicationStatus => {
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(self.replication_status(&ALL_TABLES))))

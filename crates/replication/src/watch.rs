@@ -5,6 +5,8 @@
 //! - Only a region's leader manages replicas.
 
 use crate::context::Replication;
+use crate::currency::assess;
+use crate::currency::failback::AutomaticFailback;
 use crate::failover::{detection, evacuate, fences, handover};
 use crate::global_tables::replicas;
 use crate::global_tables::round_trips::RoundTrips;
@@ -42,6 +44,8 @@ pub fn start(node: &Arc<Replication>) {
     node.spawn_restartable("replication lag", node, |node, _| watch_lag(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
     node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
+    node.spawn_restartable("currency", node, |node, _| assess::run(node));
+    node.spawn_region_task("automatic failback", node, AutomaticFailback::new);
     handover::register_metrics();
     node.spawn_restartable("region failure detection", node, |node, _| detection::listen(node));
 }

@@ -10,6 +10,12 @@ use std::time::Duration;
 /// A deliberate bug, which shows that the simulation of a cluster detects its consequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Planted {
+    /// A region that is catching up serves routed writes, and routers take it for current.
+    StaleRegionServes,
+    /// A router leaves a region that serves its clients as soon as the `auto` policy marks it Lost.
+    RouterFollowsAutomaticLoss,
+    /// Jobs and time to live write in a region that is not current.
+    StaleBackgroundWrites,
     /// A replicator counts a batch as acknowledged when it sends it.
     EarlyCursor,
     /// A partition drops tombstones without waiting for the other regions.

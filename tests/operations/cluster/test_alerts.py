@@ -30,6 +30,7 @@ GAUGES = {
     "MeridianRestoreTestFailed": ('meridian_restore_test_failed{table="t"}', 1, 0),
     "MeridianTriggerBehind": ('meridian_trigger_lag_seconds{table="t",trigger="n"}', 900, 1),
     "MeridianRegionLossUnprepared": ('meridian_readiness_ready{lost_region="r"}', 0, 1),
+    "MeridianRegionNotCurrent": ('meridian_region_currency{state="may-be-stale"}', 1, 0),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
     "MeridianDiskFull": ("meridian_disk_short", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),

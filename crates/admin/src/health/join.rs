@@ -51,6 +51,7 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.archive_failures.extend(other.archive_failures);
     whole.unavailable_tables.extend(other.unavailable_tables);
     whole.stopped_plans.extend(other.stopped_plans);
+    whole.currency.extend(other.currency);
     whole
 }
 

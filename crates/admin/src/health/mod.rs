@@ -1,6 +1,7 @@
 //! Judges a cluster's health from the responses of its nodes and routers, for `admin status` and the console.
 
 mod backups;
+mod currency;
 pub mod degradation;
 mod differences;
 mod evidence;

@@ -38,6 +38,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
     status.incomplete_regions.iter().for_each(|addition| of_addition(addition, report));
     status.identities.iter().for_each(|known| of_identities(known, report));
     super::outage::find(status, evidence, report);
+    super::currency::find(status, report);
     super::differences::find(status, report);
     super::backups::find(status, report);
     super::operations::find(status, report);

@@ -26,6 +26,7 @@ pub enum Runbook {
     Maintenance,
     NewRegion,
     RefusedAccessKeys,
+    ReturningRegion,
     Routers,
 }
 
@@ -49,6 +50,7 @@ impl Runbook {
             Runbook::Maintenance => "maintenance",
             Runbook::NewRegion => "new-region",
             Runbook::RefusedAccessKeys => "refused-access-keys",
+            Runbook::ReturningRegion => "returning-region",
             Runbook::Routers => "router-problems",
         }
     }

@@ -169,6 +169,24 @@ impl From<health::Verdict> for Verdict {
 }
 
 open_enum! {
+    pub enum Currency {
+        Current = "current",
+        MayBeStale = "may-be-stale",
+        CatchingUp = "catching-up",
+    }
+}
+
+impl From<health::Currency> for Currency {
+    fn from(value: health::Currency) -> Self {
+        match value {
+            health::Currency::Current => Self::Current,
+            health::Currency::MayBeStale => Self::MayBeStale,
+            health::Currency::CatchingUp => Self::CatchingUp,
+        }
+    }
+}
+
+open_enum! {
     pub enum Cause {
         SlowDisks = "slow-disks",
         SlowNetwork = "slow-network",

@@ -63,6 +63,9 @@ pub struct Region {
     /// It votes, but has no tables and takes no traffic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
+    /// The `auto` policy marked it Lost, so it may still serve clients. Below feature level 5, this is assumed under that policy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost_automatically: bool,
     /// Null below feature level 3.
     pub handover: Option<Handover>,
     /// Where a Draining region sends its traffic.

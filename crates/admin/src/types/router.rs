@@ -51,6 +51,9 @@ pub struct RoutedRegion {
     pub abandoned: bool,
     #[serde(default)]
     pub degraded: bool,
+    /// As its nodes last reported it. Absent before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub currency: Option<super::Currency>,
     /// A router of the group has announced that it left the region.
     #[serde(default)]
     pub notice: bool,

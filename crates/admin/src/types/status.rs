@@ -64,6 +64,9 @@ pub struct ClusterStatus {
     pub unavailable_tables: Vec<super::UnavailableTable>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_plans: Vec<super::StoppedPlan>,
+    /// The regions that are not current, or whose jobs and time to live are paused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub currency: Vec<super::RegionCurrency>,
 }
 
 /// A control group.

@@ -41,15 +41,19 @@ impl GlobalState {
                 at_ms,
             };
         }
-        let has_majority = |name: &String| {
-            self.nodes_of(name).filter(|(id, _)| voters.contains(id)).count() * 2 > voters.len()
-        };
-        let decided_by = if self.regions.keys().any(has_majority) {
+        let decided_by = if self.has_majority_in_one_region(voters) {
             AutomaticLoss::OneRegion
         } else {
             AutomaticLoss::SeveralRegions
         };
         Command::MarkLostAutomatically { region, expected_epoch, decided_by, at_ms }
+    }
+
+    /// Whether one region can decide without the others, given the voters of the global group.
+    pub fn has_majority_in_one_region(&self, voters: &[NodeId]) -> bool {
+        let votes =
+            |name: &String| self.nodes_of(name).filter(|(id, _)| voters.contains(id)).count();
+        self.regions.keys().any(|name| 2 * votes(name) > voters.len())
     }
 
     pub(super) fn mark_lost_automatically(

@@ -11,6 +11,7 @@
 //!
 //! Tested beside each module.
 
+mod currency;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
@@ -19,6 +20,7 @@ mod region;
 mod report;
 mod withdrawal;
 
+pub use currency::{Currency, ProbeCurrency};
 pub use judge::{Judge, Sample};
 pub use probe::{HEALTH_HEADER, ProbeHealth};
 pub use region::{Assessment, Layout, Members};

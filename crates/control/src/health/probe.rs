@@ -5,7 +5,7 @@
 //!
 //! Tested below.
 
-use super::{RegionHealth, TARGET_LAG_MS_MAX, Verdict};
+use super::{Currency, ProbeCurrency, RegionHealth, TARGET_LAG_MS_MAX, Verdict};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -19,12 +19,20 @@ pub struct ProbeHealth {
     pub degraded_ms: Option<u64>,
     pub is_target: bool,
     pub lag_ms: BTreeMap<String, u64>,
+    /// Absent before release 0.6.0.
+    pub currency: Option<ProbeCurrency>,
 }
 
 impl ProbeHealth {
     pub fn new(verdict: Verdict, region: &RegionHealth) -> ProbeHealth {
         let RegionHealth { degraded_ms, is_target, .. } = *region;
-        ProbeHealth { verdict, degraded_ms, is_target, lag_ms: region.lag_ms.clone() }
+        ProbeHealth {
+            verdict,
+            degraded_ms,
+            is_target,
+            lag_ms: region.lag_ms.clone(),
+            currency: None,
+        }
     }
 
     /// Whether this region can take over from `region`, whose fault began `degraded_ms` ago. The lag may have grown
@@ -44,7 +52,13 @@ impl fmt::Display for ProbeHealth {
         if self.is_target {
             f.write_str(", target")?;
         }
-        self.lag_ms.iter().try_for_each(|(region, ms)| write!(f, ", lag.{region}={ms}"))
+        self.lag_ms.iter().try_for_each(|(region, ms)| write!(f, ", lag.{region}={ms}"))?;
+        let Some(reported) = &self.currency else { return Ok(()) };
+        write!(f, ", currency={}", reported.currency.name())?;
+        if reported.has_kept_serving {
+            f.write_str(", kept-serving")?;
+        }
+        reported.gaps.iter().try_for_each(|region| write!(f, ", gap.{region}"))
     }
 }
 
@@ -64,9 +78,17 @@ impl FromStr for ProbeHealth {
                 }
                 "degraded" => health.degraded_ms = Some(ms()?),
                 "target" => health.is_target = true,
+                "currency" => {
+                    let currency = Currency::ALL.into_iter().find(|known| known.name() == value);
+                    health.currency.get_or_insert_default().currency =
+                        currency.ok_or_else(invalid)?;
+                }
+                "kept-serving" => health.currency.get_or_insert_default().has_kept_serving = true,
                 _ => {
                     if let Some(region) = key.strip_prefix("lag.") {
                         health.lag_ms.insert(region.to_owned(), ms()?);
+                    } else if let Some(region) = key.strip_prefix("gap.") {
+                        health.currency.get_or_insert_default().gaps.insert(region.to_owned());
                     }
                 }
             }
@@ -83,6 +105,7 @@ mod tests {
     fn the_header_round_trips_and_tolerates_additions() {
         for text in [
             "verdict=healthy",
+            "verdict=healthy, currency=may-be-stale, kept-serving, gap.eu-west-1",
             "verdict=slow-disk, degraded=3200, target, lag.eu-west-1=140, lag.us-east-1=0",
         ] {
             let health: ProbeHealth = text.parse().unwrap();

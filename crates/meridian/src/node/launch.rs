@@ -10,7 +10,7 @@ use meridian_control::NodeAddresses;
 use meridian_node::{Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
 use meridian_server::ApiHandler;
-use meridian_server::config::{EngineChoice, FailurePolicy, NodeConfig};
+use meridian_server::config::{EngineChoice, FailurePolicy, NodeConfig, StaleRegionPolicy};
 use meridian_server::http::RequestHandler;
 use meridian_server::process;
 use meridian_storage::EngineKind;
@@ -107,6 +107,10 @@ pub async fn options(
         secret: config.cluster_secret.clone(),
         encryption: config.tls.for_nodes(),
         delays: Delays::to_others(config.latency / 2),
+        stale_wait: match config.stale_region_policy {
+            StaleRegionPolicy::Serve => Some(config.stale_wait),
+            StaleRegionPolicy::Wait => None,
+        },
         auto_fail_ms: match config.region_failure_policy {
             FailurePolicy::Auto => Some(silence_ms),
             FailurePolicy::Manual => None,

@@ -11,7 +11,8 @@ use super::args::PlaygroundArgs;
 use anyhow::{Context, bail, ensure};
 use meridian_server::config::{
     Address, ArchiveConfig, DISK_FREE_BYTES_MIN_DEFAULT, EngineChoice, FailurePolicy, LogFormat,
-    NodeConfig, PARTITIONS_DEFAULT, RouterConfig, RouterRegion, SILENCE_MS_DEFAULT, TlsConfig,
+    NodeConfig, PARTITIONS_DEFAULT, RouterConfig, RouterRegion, SILENCE_MS_DEFAULT,
+    STALE_WAIT_DEFAULT, StaleRegionPolicy, TlsConfig,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -215,6 +216,8 @@ impl Shape {
             disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
             busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,
+            stale_region_policy: StaleRegionPolicy::Serve,
+            stale_wait: STALE_WAIT_DEFAULT,
             silence: Duration::from_millis(SILENCE_MS_DEFAULT),
             comparison: Default::default(),
             slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,

@@ -130,6 +130,7 @@ pub async fn status(node: &Node) -> ClusterStatus {
     ClusterStatus {
         unavailable_tables: outage.tables,
         stopped_plans: outage.plans,
+        currency: Vec::from_iter(super::health::currency(node)),
         backups: meridian_backup::plans::protection::list(node),
         backup_plans: meridian_backup::plans::checks::list(&node.plans),
         archive_failures: archive_failures.collect(),

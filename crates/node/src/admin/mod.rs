@@ -70,7 +70,7 @@ impl AdminBackend for Node {
     }
 
     fn health(&self) -> Option<ProbeHealth> {
-        Some(self.performance.probe())
+        Some(health::probe(self))
     }
 
     async fn region_ready(&self) -> Result<(), String> {

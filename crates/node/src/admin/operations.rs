@@ -149,7 +149,9 @@ fn listed(node: &Node, entry: &Entry) -> Operation {
         let (stalled_ms, stall) = deadlines::stall_of(node, entry).unzip();
         let refusal =
             entry.cancellation.as_ref().err().map(|it| format!("not cancellable, because {it}"));
-        let parts = [Some(operation.progress), stall, refusal].into_iter().flatten();
+        let pause = deadlines::pause_of(node, entry).map(|it| format!("paused, because {it}"));
+        let stall = stall.filter(|_| pause.is_none());
+        let parts = [Some(operation.progress), pause, stall, refusal].into_iter().flatten();
         (operation.progress, operation.stalled_ms) = (Vec::from_iter(parts).join("; "), stalled_ms);
     }
     operation

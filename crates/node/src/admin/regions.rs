@@ -15,6 +15,7 @@ use meridian_partition::ConflictRecord;
 use meridian_placement::planner::passes::global_voters;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
+use meridian_replication::currency::view::is_lost_automatically;
 use meridian_replication::replication_status::RegionReplicationStatus;
 use meridian_replication::watch::{holders, lag_ms};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,6 +51,7 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
             incarnation: region.id.incarnation.into(),
             rebuild_completed: global.has_completed_rebuild(name),
             is_witness: region.is_witness,
+            lost_automatically: is_lost_automatically(node, &global, region),
             handover: has_handovers.then_some(&region.handover).map(Into::into),
             target,
             silent_to: silent,

@@ -48,6 +48,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
         "admission",
         "archive expiry",
+        "automatic failback",
         "backup cleanup",
         "backup manifests",
         "backup metrics",
@@ -57,6 +58,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "clocks",
         "comparison",
         "control rebuild",
+        "currency",
         "delivery reports",
         "discovery",
         "disk space",

@@ -22,6 +22,7 @@ mod write_region;
 pub mod written;
 
 use crate::control::control_client::ControlClient;
+use crate::currency::CurrencyGate;
 use crate::health::disk_space::DiskSpace;
 use crate::health::replica_health::ReplicaHealth;
 use crate::idempotency_tokens::Tokens;
@@ -82,6 +83,7 @@ pub struct Items {
     /// Partitions that are known to be sealed, and that the catalog still routes to.
     sealed: Mutex<BTreeSet<PartitionId>>,
     pub notices: Arc<NoticeStore>,
+    pub currency: Arc<CurrencyGate>,
     gate: Arc<dyn RegionGate>,
     fenced_forwarding: forward::FencedSince,
     disk_space: Arc<DiskSpace>,
@@ -117,6 +119,7 @@ impl Items {
             node: options.node,
             clock: Arc::clone(&options.clock),
             notices: Arc::new(NoticeStore::new(options.region.clone(), control.watch_global())),
+            currency: Arc::new(CurrencyGate::new(options.region.clone(), control.watch_global())),
             hosting,
             peers,
             catalog: control.watch_catalog(),

@@ -278,10 +278,12 @@ impl Items {
             Box::pin(hosted.check_parked(request)).await?;
         }
         let job = fencing::job_token();
+        let background = job.map(|_| (Arc::clone(&self.currency), hosted.spec.table));
         Ok((route.is_some() || job.is_some()).then_some(Guard {
             fence,
             route,
             job,
+            background,
             queued,
             ticket: None,
         }))

@@ -2,6 +2,7 @@
 
 use meridian_base::{PartitionId, Position, TableId};
 use meridian_control::global::GlobalState;
+use meridian_control::health::Currency;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -58,6 +59,8 @@ pub enum RegionsRequest {
     Fill { region: String, tables: Option<Vec<String>> },
     /// As `FenceTables`, with an epoch for each table. Requires `Feature::Takeovers`.
     FenceEpochs { epochs: BTreeMap<u64, u64>, target: String },
+    /// Requests the currency of the receiver's region, for a node of `region`. From `CURRENCY_REPORTS` on.
+    Currency { region: String },
 }
 
 /// A replica that sleeps: its partition, its term and its last log index.
@@ -133,10 +136,45 @@ pub enum RegionsAnswer {
     /// To `Execution`.
     Progress(String),
     Fill(meridian_admin::types::Fill),
+    Currency(CurrencyReport),
     /// To `WasRemoved`.
     Removed(bool),
     /// The node does not lead the group, or does not hold the partition.
     NotHere,
+}
+
+/// What a node knows about the currency of its region.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct CurrencyReport {
+    pub currency: Currency,
+    /// Whether the node hears a majority of its region.
+    pub has_majority: bool,
+    pub takes_traffic: bool,
+    /// Whether the region is waiting for writes that it knows of or can reach.
+    pub is_awaiting: bool,
+    pub has_kept_serving: bool,
+    /// By the name of the region whose writes it may lack.
+    pub gaps: BTreeMap<String, GapReport>,
+    /// For each region whose writes the node saw while the caller's region was away, the age of the last one.
+    pub missed_age_ms: BTreeMap<String, u64>,
+}
+
+impl CurrencyReport {
+    /// Whether the region could serve the clients of another.
+    pub fn is_serving(&self) -> bool {
+        self.currency.serves() && self.takes_traffic
+    }
+}
+
+/// A period in which a region may have missed the writes of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct GapReport {
+    /// The age of the last request that the region served in that period.
+    pub request_age_ms: Option<u64>,
+    /// Whether the region does not serve until it has those writes.
+    pub is_required: bool,
+    /// Whether the node reaches the other region.
+    pub is_reachable: bool,
 }
 
 /// A table of another region.

@@ -1,5 +1,6 @@
 //! The conditions that a client's request must still meet at the moment when its partition's leader evaluates it.
 
+use crate::currency::CurrencyGate;
 use crate::notices::NoticeStore;
 use crate::refused::Refused;
 use meridian_api::fencing::{Hold, Tokens};
@@ -30,6 +31,8 @@ pub struct Guard {
     pub route: Option<RouteGuard>,
     /// For the write of an import, a bulk put or a restore.
     pub job: Option<JobToken>,
+    /// For the write of a job or of time to live, with its table.
+    pub background: Option<(Arc<CurrencyGate>, TableId)>,
     /// For a write: the notices, and when it reached this node.
     pub queued: Option<(Arc<NoticeStore>, rt::Instant)>,
     /// For a client's write, which may expire in the pipeline's queue.
@@ -53,6 +56,14 @@ impl Guard {
             && !rt::is_planted(rt::Planted::UnfencedJobWrites)
         {
             // Its sender gives up once it learns that it has been deposed.
+            return Err(Refused::Retry);
+        }
+        if self
+            .background
+            .as_ref()
+            .is_some_and(|(gate, table)| gate.check_background(*table).is_err())
+        {
+            // The writer waits until the region is current before it tries again.
             return Err(Refused::Retry);
         }
         self.route.as_ref().map_or(Ok(()), |route| route.check(marks))?;

@@ -10,6 +10,7 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
 
 use crate::control::control_client::ControlClient;
+use crate::currency::CurrencyGate;
 use crate::messages::items::ItemRequest;
 use crate::partitions::guard::{FenceGuard, Guard, HOLD_MAX, RouteGuard, is_incomplete};
 use crate::partitions::hosting::HostedPartition;
@@ -76,9 +77,18 @@ impl HostedPartition {
         Ok(Some(RouteGuard { table: id, epoch, catalog }))
     }
 
-    /// Deletes expired items, unless the table's writes belong to another region.
-    pub async fn expire(&self, control: &ControlClient, due: Vec<Due>) -> Result<bool, Refused> {
-        let guard = Guard { route: self.route_guard(control)?, ..Guard::default() };
+    /// Deletes expired items, unless the table's writes belong to another region, or this one is not current.
+    pub async fn expire(
+        &self,
+        control: &ControlClient,
+        currency: &Arc<CurrencyGate>,
+        due: Vec<Due>,
+    ) -> Result<bool, Refused> {
+        let guard = Guard {
+            route: self.route_guard(control)?,
+            background: Some((Arc::clone(currency), self.spec.table)),
+            ..Guard::default()
+        };
         self.ask(|reply| Work::Order(Order::Expire(due), reply).guarded(Some(guard))).await
     }
 

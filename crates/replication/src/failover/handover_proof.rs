@@ -51,7 +51,7 @@ impl Evidence {
 }
 
 /// The proof of a handover to one region.
-pub(super) struct Proof<'a> {
+pub(crate) struct Proof<'a> {
     node: &'a Replication,
     global: &'a GlobalState,
     target: &'a str,
@@ -59,6 +59,8 @@ pub(super) struct Proof<'a> {
     deadline: rt::Instant,
     /// `None` if it covers all tables.
     tables: Option<BTreeSet<TableId>>,
+    /// Whether it covers what the sources relay for Lost regions.
+    covers_relays: bool,
 }
 
 fn has_replica(table: &GlobalTable, region: &str) -> bool {
@@ -66,7 +68,7 @@ fn has_replica(table: &GlobalTable, region: &str) -> bool {
 }
 
 impl<'a> Proof<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: &'a Replication,
         global: &'a GlobalState,
         target: &'a str,
@@ -80,17 +82,23 @@ impl<'a> Proof<'a> {
             target_number,
             deadline: rt::now() + timeout,
             tables: None,
+            covers_relays: true,
         })
     }
 
     /// The part of the proof that concerns some tables.
-    pub(super) fn only(&self, tables: &BTreeSet<TableId>) -> Self {
+    pub(crate) fn only(&self, tables: &BTreeSet<TableId>) -> Self {
         Proof { tables: Some(tables.clone()), ..*self }
+    }
+
+    /// The part of the proof that concerns the sources' own writes.
+    pub(crate) fn without_relays(self) -> Self {
+        Proof { covers_relays: false, ..self }
     }
 
     /// Proves that the target has acknowledged the positions that the leaders of `sources` report for `request`, and
     /// what they relay for Lost regions.
-    pub(super) async fn delivered(
+    pub(crate) async fn delivered(
         &self,
         sources: &BTreeSet<String>,
         request: &RegionsRequest,
@@ -100,7 +108,7 @@ impl<'a> Proof<'a> {
         try_join_all(delivered).await.map(drop)
     }
 
-    pub(super) async fn delivered_from(
+    pub(crate) async fn delivered_from(
         &self,
         source: &str,
         request: &RegionsRequest,
@@ -114,7 +122,8 @@ impl<'a> Proof<'a> {
                 let missing = missing.describe(&name, |number| self.node.region_name(number));
                 return Err(format!("of the writes of {source}, {missing}"));
             }
-            let relays = table.status_in(source) == Some(ReplicaStatus::Active);
+            let relays =
+                self.covers_relays && table.status_in(source) == Some(ReplicaStatus::Active);
             let unrelayed = self.global.regions().iter().find(|(other, region)| {
                 relays
                     && region.status == RegionStatus::Lost
@@ -131,12 +140,12 @@ impl<'a> Proof<'a> {
     }
 
     /// Proves that the target's own leaders enforce a fence.
-    pub(super) async fn fenced(&self, fence: &RegionsRequest) -> Result<(), String> {
+    pub(crate) async fn fenced(&self, fence: &RegionsRequest) -> Result<(), String> {
         self.collect(self.target, fence, UNFINISHED, |_, _, _| Ok(())).await
     }
 
     /// Proves that the target has merged the changes that it has acknowledged, and parks none.
-    pub(super) async fn merged(&self) -> Result<(), String> {
+    pub(crate) async fn merged(&self) -> Result<(), String> {
         let unreported = "has no leader, or has changes from a region whose clock is ahead";
         self.collect(self.target, &RegionsRequest::Merged, unreported, |_, _, _| Ok(())).await
     }

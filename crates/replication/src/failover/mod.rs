@@ -8,7 +8,7 @@ pub mod evacuate;
 pub mod failback;
 pub(crate) mod fences;
 pub mod handover;
-mod handover_proof;
+pub(crate) mod handover_proof;
 mod namesakes;
 pub mod relay;
 pub mod standby;

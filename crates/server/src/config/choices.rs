@@ -1,6 +1,7 @@
 //! The settings that take one of a few words.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 /// A storage engine that a node can keep its data in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,30 @@ impl FromStr for FailurePolicy {
         match text {
             "manual" => Ok(FailurePolicy::Manual),
             "auto" => Ok(FailurePolicy::Auto),
+            _ => Err(()),
+        }
+    }
+}
+
+/// How long a region that has been away waits for a current one, unless `stale_wait_ms` is set.
+pub const STALE_WAIT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// What a region that has been away does if no reachable region is current.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StaleRegionPolicy {
+    /// It serves after a bounded wait, and reports that it may be stale.
+    Serve,
+    /// It waits until the other regions return, or an operator marks them Lost.
+    Wait,
+}
+
+impl FromStr for StaleRegionPolicy {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        match text {
+            "serve" => Ok(StaleRegionPolicy::Serve),
+            "wait" => Ok(StaleRegionPolicy::Wait),
             _ => Err(()),
         }
     }

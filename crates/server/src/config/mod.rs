@@ -36,7 +36,7 @@ mod vaults;
 
 use field::{Field, Reading};
 
-pub use choices::{EngineChoice, FailurePolicy, LogFormat};
+pub use choices::{EngineChoice, FailurePolicy, LogFormat, STALE_WAIT_DEFAULT, StaleRegionPolicy};
 pub use destinations::{DestinationConfig, DestinationKind};
 pub use field::{ConfigErrors, FieldDoc, Problem, markdown};
 pub use master_key::{ARCHIVE, ENCRYPTION, KeySettings, KeySource, MasterKeys};

@@ -1,7 +1,9 @@
 //! The configuration of one node (`node.toml`).
 
 use super::audit::{self, RawAudit};
-use super::choices::{EngineChoice, FailurePolicy, LogFormat};
+use super::choices::{
+    EngineChoice, FailurePolicy, LogFormat, STALE_WAIT_DEFAULT, StaleRegionPolicy,
+};
 use super::comparison::ComparisonConfig;
 use super::destinations::{self, DestinationConfig};
 use super::field::{Field, Reading};
@@ -63,6 +65,8 @@ struct RawNodeConfig {
     busy_disk_bytes_per_s: Field<u64>,
     region_failure_policy: Field<String>,
     silence_ms: Field<u64>,
+    stale_region_policy: Field<String>,
+    stale_wait_ms: Field<u64>,
     operation_deadline_s: Field<u64>,
     repair_delay_ms: Field<u64>,
     snapshot_bytes_per_s_max: Field<u64>,
@@ -165,6 +169,9 @@ pub struct NodeConfig {
     pub busy_disk_bytes_per_s: u64,
     /// Who marks a silent region Lost.
     pub region_failure_policy: FailurePolicy,
+    pub stale_region_policy: StaleRegionPolicy,
+    /// With [`StaleRegionPolicy::Serve`]: how long a region waits for a current one.
+    pub stale_wait: Duration,
     /// How long a region must be silent.
     pub silence: Duration,
     /// How long a node must be unreachable before its replicas are recreated elsewhere.
@@ -302,6 +309,14 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         given => r.parsed("region_failure_policy", given),
     };
     let silence_ms = r.or("silence_ms", raw.silence_ms, SILENCE_MS_DEFAULT);
+    let stale_region_policy = match raw.stale_region_policy {
+        Field::Absent => StaleRegionPolicy::Serve,
+        // The reader has recorded an invalid value as a problem.
+        given => r.parsed("stale_region_policy", given).unwrap_or(StaleRegionPolicy::Serve),
+    };
+    let stale_wait_ms =
+        r.or("stale_wait_ms", raw.stale_wait_ms, STALE_WAIT_DEFAULT.as_secs() * 1000);
+    r.within("stale_wait_ms", stale_wait_ms, 1_000..=3_600_000);
     let comparison =
         ComparisonConfig::read(&mut r, raw.compare_interval_s, raw.compare_bytes_per_s_max);
     let operation_deadline_s =
@@ -425,6 +440,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             disk_free_bytes_min,
             busy_disk_bytes_per_s,
             region_failure_policy: policy,
+            stale_region_policy,
+            stale_wait: Duration::from_millis(stale_wait_ms),
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
             operation_deadline_s,

@@ -184,6 +184,18 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "With `auto`: how long a region must be unreachable before it is marked Lost.",
     ),
     doc(
+        "stale_region_policy",
+        "`\"serve\"` or `\"wait\"`",
+        "`\"serve\"`",
+        "What a [returning region](../operations/returning-region.md) does if no reachable region is current. With `serve`, it serves after `stale_wait_ms` and reports that it may be stale. With `wait`, it waits until the others return or an operator marks them Lost.",
+    ),
+    doc(
+        "stale_wait_ms",
+        "an integer from 1000 to 3600000",
+        "`10000`",
+        "With `serve`: how long a returning region waits for a current one.",
+    ),
+    doc(
         "compare_interval_s",
         "an integer from 0 to 31536000",
         "`604800`",

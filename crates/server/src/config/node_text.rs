@@ -1,6 +1,6 @@
 //! Renders a node's configuration as TOML.
 
-use super::choices::{FailurePolicy, LogFormat};
+use super::choices::{FailurePolicy, LogFormat, STALE_WAIT_DEFAULT, StaleRegionPolicy};
 use super::node::{NodeConfig, SLOW_REQUEST_MS_DEFAULT};
 use super::stores::{self, StoreConfig};
 use super::{TraceConfig, audit, destinations, master_key, named_keys, vaults};
@@ -54,6 +54,13 @@ impl NodeConfig {
             format!("log_format = \"{format}\""),
             format!("log_level = {}", quoted(&self.log_level)),
         ];
+        // Earlier releases refuse these settings, so their defaults are not written.
+        if self.stale_region_policy == StaleRegionPolicy::Wait {
+            lines.push("stale_region_policy = \"wait\"".to_owned());
+        }
+        if self.stale_wait != STALE_WAIT_DEFAULT {
+            lines.push(format!("stale_wait_ms = {}", self.stale_wait.as_millis()));
+        }
         let sizes = [
             ("engine_memory_bytes", self.engine_memory_bytes),
             ("engine_cache_bytes", self.engine_cache_bytes),

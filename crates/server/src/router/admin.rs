@@ -27,10 +27,9 @@ impl RouterAdmin {
     }
 
     fn ready(&self) -> HttpResponse {
-        let region = self.shared.course.borrow().region;
-        match self.shared.pick(region, &[]) {
-            Some(_) => text(StatusCode::OK, "ready"),
-            None => text(StatusCode::SERVICE_UNAVAILABLE, "no node answers"),
+        match self.shared.readiness() {
+            Ok(()) => text(StatusCode::OK, "ready"),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
         }
     }
 

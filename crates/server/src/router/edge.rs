@@ -136,6 +136,7 @@ impl RouterEdge {
             Origin::from(caller).announce(&mut head.headers);
         }
         let shared = &*self.shared;
+        shared.await_first_decision().await;
         let route =
             if is_regional { regional::route(shared, &head, protocol) } else { Ok(Route::Current) };
         let route = route.map(|route| streams::route(shared, &head, &body).unwrap_or(route));
@@ -229,13 +230,10 @@ impl Answer for ClientListener {
         let read = is_health_check(request.method(), request.headers());
         match request.uri().path() {
             "/health/live" if read => text(StatusCode::OK, "live"),
-            "/health/ready" if read => {
-                let region = self.edge.shared.course.borrow().region;
-                match self.edge.shared.pick(region, &[]) {
-                    Some(_) => text(StatusCode::OK, "ready"),
-                    None => text(StatusCode::SERVICE_UNAVAILABLE, "no node answers"),
-                }
-            }
+            "/health/ready" if read => match self.edge.shared.readiness() {
+                Ok(()) => text(StatusCode::OK, "ready"),
+                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+            },
             _ => {
                 let (edge, is_regional) = (&self.edge, self.is_regional);
                 let response = match edge.sampler {

@@ -13,7 +13,7 @@ use crate::config::RouterConfig;
 use crate::http::HOLD;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
-use meridian_api::fencing::Hold;
+use meridian_api::fencing::{Hold, Tokens};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use tokio::time::Instant;
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest such interval.
 const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The interval for a request whose table has another route than this router assumed.
-const TABLE_RESEND_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval for a request whose table has another route than this router assumed, or whose region is catching up.
+const SHORT_RESEND_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between polls of a region's records while requests are held.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of such a poll, beyond the delay.
@@ -41,9 +41,11 @@ pub(super) fn overrides() -> metrics::Counter {
     metrics::counter!("meridian_router_handover_overrides_total")
 }
 
-/// The header of requests to the current region. A router that cannot read the records sends none.
+/// The header of requests to the current region, which also marks them as routed. A router that cannot read the records
+/// sends no tokens in it.
 pub(super) fn header(config: &RouterConfig, choice: &RegionSelector) -> Option<HeaderValue> {
-    choice.tokens().to_string().parse().ok().filter(|_| reads_records(config))
+    let tokens = if reads_records(config) { choice.tokens() } else { Tokens::default() };
+    tokens.to_string().parse().ok()
 }
 
 /// The header of requests for a table that the current region lacks.
@@ -63,6 +65,10 @@ fn hold_of(response: &Response<Bytes>) -> Option<Hold> {
 /// Returns true if a response asks the router to hold its request.
 pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
     let Some(hold) = hold_of(response) else { return false };
+    // Without the records, the router would never learn the table's route.
+    if hold == Hold::Table && !reads_records(&shared.config) {
+        return false;
+    }
     shared.last_held.send_replace(Some(Instant::now()));
     if hold == Hold::Fence && shared.choice().fenced(shared.since_begin()) {
         overrides().increment(1);
@@ -78,7 +84,11 @@ pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
 /// router has read. No further change would release the request then, so the interval grows with the move's age.
 pub(super) fn resend_interval(shared: &Shared, response: &Response<Bytes>) -> Duration {
     if hold_of(response) == Some(Hold::Table) {
-        return TABLE_RESEND_INTERVAL;
+        return SHORT_RESEND_INTERVAL;
+    }
+    // The region may be catching up, and its nodes end that without a change of the records.
+    if hold_of(response) == Some(Hold::Drain) && shared.has_node_behind() {
+        return SHORT_RESEND_INTERVAL;
     }
     let moved_at = shared.choice().last_move_at();
     let age = moved_at.map_or(Duration::MAX, |at| shared.since_begin().saturating_sub(at));

@@ -7,6 +7,7 @@
 //! - A write that may have been received is never sent again; its outcome is unknown.
 //! - A write goes to another node or region only when no byte of it was sent, or when a node refused it because
 //!   of an RPO limit.
+//! - A router that has just started forwards nothing before it has asked the regions (`startup`).
 //! - The router needs no control group: its own probes are enough to leave a region.
 //! - An abandoned region takes no traffic of the global listener before it is restored or is the last
 //!   resort, also after a restart of the router when it has a state file.
@@ -35,6 +36,7 @@ mod rotation;
 pub mod simulation;
 mod slow_nodes;
 mod standby;
+mod startup;
 mod state_file;
 mod streams;
 mod table_routes;
@@ -71,6 +73,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Where the traffic goes, as requests in flight see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +117,8 @@ struct Shared {
     /// Held while the state file is written, so that the newest state is written last.
     saving: Mutex<()>,
     course: watch::Sender<Course>,
+    /// Whether the router has asked the regions, and has decided where its traffic goes.
+    has_decided: watch::Sender<bool>,
     /// Changes whenever a node turns healthy.
     risen: watch::Sender<u64>,
     /// When a node last asked this router to hold a request.
@@ -132,6 +138,7 @@ impl Shared {
             leave_after: config.leave_after,
             leave_degraded: config.leave_degraded,
             follow_routers: config.follow_routers,
+            catch_up_grace: probe::grace(&config).max(config.leave_after),
         };
         let mut choice = RegionSelector::new(names.clone(), policy);
         let state = match &simulation {
@@ -170,6 +177,7 @@ impl Shared {
             leaders: config.regions.iter().map(|_| RwLock::default()).collect(),
             saving: Mutex::default(),
             course: watch::channel(Course { region, gone: None, held_for: None, tokens }).0,
+            has_decided: watch::Sender::new(false),
             risen: watch::channel(0).0,
             last_held: watch::Sender::new(None),
             turn: AtomicUsize::new(0),
@@ -247,8 +255,14 @@ impl Shared {
         self.nodes().iter().any(|node| node.region == region && node.is_healthy())
     }
 
-    /// A healthy node of the region, other than those in `tried`; each in turn, and an ejected one only if no other
-    /// remains. If the region has no healthy node, one that is shutting down but still serves.
+    /// Whether a node of the current region has reported that it is catching up.
+    fn has_node_behind(&self) -> bool {
+        let region = self.course.borrow().region;
+        self.nodes().iter().any(|node| node.region == region && node.is_behind())
+    }
+
+    /// A healthy node of the region, other than those in `tried`; each in turn, and one that is catching up or ejected
+    /// only if no other remains. If the region has no healthy node, one that is shutting down but still serves.
     fn pick(&self, region: usize, tried: &[Arc<Node>]) -> Option<Arc<Node>> {
         let (has_healthy, nodes) = (self.has_healthy_node(region), self.nodes());
         let serves = |node: &&Arc<Node>| {
@@ -256,8 +270,9 @@ impl Shared {
                 && (node.is_healthy() || (!has_healthy && node.is_draining(self.since_begin())))
                 && !tried.iter().any(|t| Arc::ptr_eq(t, node))
         };
-        let has_fast = nodes.iter().filter(serves).any(|node| !node.is_ejected());
-        let usable = |node: &&Arc<Node>| serves(node) && !(has_fast && node.is_ejected());
+        let rank = |node: &Node| (node.is_behind(), node.is_ejected());
+        let best = nodes.iter().filter(serves).map(|node| rank(node)).min()?;
+        let usable = |node: &&Arc<Node>| serves(node) && rank(node) <= best;
         let count = nodes.iter().filter(usable).count();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(count)?;
         nodes.iter().filter(usable).nth(turn).cloned()
@@ -270,6 +285,7 @@ impl Shared {
                 && node.id() == id
                 && node.is_healthy()
                 && !node.is_ejected()
+                && !node.is_behind()
                 && !tried.iter().any(|t| Arc::ptr_eq(t, node))
         };
         self.nodes().iter().find(serves).cloned()
@@ -284,7 +300,7 @@ impl Shared {
             | Reason::Recorded(region_selector::Status::Lost) => Some(step.from),
             // The region may be well, so requests in flight have until the end of the hold.
             Reason::Notice => held_for.is_none().then_some(step.from),
-            Reason::Recorded(_) | Reason::Preference | Reason::Unproven => None,
+            Reason::Behind | Reason::Recorded(_) | Reason::Preference | Reason::Unproven => None,
         };
         // Only a rejoin that has timed out is unproven and leaves the traffic where it is.
         if step.reason == Reason::Unproven && step.to == self.course.borrow().region {
@@ -296,7 +312,9 @@ impl Shared {
             );
         }
         // A failover needs attention; an evacuation or a return was asked for.
-        if gone.is_some() || matches!(step.reason, Reason::Notice | Reason::Unproven) {
+        if gone.is_some()
+            || matches!(step.reason, Reason::Behind | Reason::Notice | Reason::Unproven)
+        {
             let last_resort = step.is_last_resort;
             tracing::warn!(from, to, reason = ?step.reason, last_resort, "moving traffic to another region");
         } else {
@@ -463,14 +481,8 @@ impl Router {
 
     /// Waits until a region takes requests.
     pub async fn ready(&self) {
-        let mut risen = self.shared.risen.subscribe();
-        loop {
-            let region = self.shared.course.borrow().region;
-            if self.shared.pick(region, &[]).is_some() {
-                return;
-            }
-            // The sender lives as long as `self`.
-            let _ = risen.changed().await;
+        while self.shared.readiness().is_err() {
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
     }
 

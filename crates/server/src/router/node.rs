@@ -15,6 +15,7 @@ use http_body_util::Full;
 use meridian_base::NodeId;
 use meridian_client::http::{Connection, Endpoint, HANDSHAKES_MAX, NoAnswer, Progress};
 use meridian_client::tls::{Encryption, Trust};
+use meridian_control::health::ProbeCurrency;
 use meridian_transport::DelayedIo;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,6 +39,13 @@ pub(super) struct Node {
     one_way: Duration,
     healthy: AtomicBool,
     ejected: AtomicBool,
+    was_probed: AtomicBool,
+    /// As its last probe reported it.
+    currency: Mutex<ProbeCurrency>,
+    /// The same, for requests: whether it refuses routed writes and strong reads.
+    behind: AtomicBool,
+    /// Whether it was sent a write since the router last asked.
+    was_written: AtomicBool,
     path: Mutex<NodePath>,
     /// While it shuts down: until when, since the router started, a request surely finds its port open. Otherwise zero.
     usable_until: Mutex<Duration>,
@@ -80,6 +88,10 @@ impl Node {
             one_way,
             healthy: AtomicBool::new(false),
             ejected: AtomicBool::new(false),
+            was_probed: AtomicBool::new(false),
+            currency: Mutex::default(),
+            behind: AtomicBool::new(false),
+            was_written: AtomicBool::new(false),
             path: Mutex::default(),
             usable_until: Mutex::default(),
             liveness: Mutex::default(),
@@ -111,6 +123,33 @@ impl Node {
     /// Whether it is slow, and gets requests only if no other node can take them.
     pub(super) fn is_ejected(&self) -> bool {
         self.ejected.load(Ordering::Relaxed)
+    }
+
+    /// Whether a probe has ended since the router started, with or without a response.
+    pub(super) fn was_probed(&self) -> bool {
+        self.was_probed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_probed(&self) {
+        self.was_probed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn currency(&self) -> ProbeCurrency {
+        self.currency.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_currency(&self, reported: ProbeCurrency) {
+        self.behind.store(!reported.currency.serves(), Ordering::Relaxed);
+        *self.currency.lock().unwrap_or_else(PoisonError::into_inner) = reported;
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.behind.load(Ordering::Relaxed)
+    }
+
+    /// Whether it was sent a write since the previous call.
+    pub(super) fn take_was_written(&self) -> bool {
+        self.was_written.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn set_ejected(&self, is_ejected: bool) {
@@ -210,6 +249,9 @@ impl Node {
         request.method_mut().clone_from(&head.method);
         request.uri_mut().clone_from(&head.uri);
         request.headers_mut().clone_from(&head.headers);
+        if expires.is_some() {
+            self.was_written.store(true, Ordering::Relaxed);
+        }
         let clock = *self.clock();
         match clock.zip(expires) {
             Some((clock, at)) => request.headers_mut().insert(EXPIRES.clone(), clock.expiry(at)),

@@ -4,9 +4,9 @@ use super::liveness::{self, Liveness};
 use super::membership::Membership;
 use super::node::Node;
 use super::node_admin::NodeAdmin;
-use super::region_selector::{Record, Status};
+use super::region_selector::{Record, RegionSelector, Status};
 use super::rotation::Rotation;
-use super::{Course, Shared, handover, table_routes};
+use super::{Course, Shared, handover, startup, table_routes};
 use crate::config::RouterConfig;
 use crate::http::NODE;
 use crate::shutdown_notice;
@@ -50,6 +50,7 @@ pub(super) async fn probe(shared: Arc<Shared>, node: Arc<Node>) {
     loop {
         let begin = Instant::now();
         let has_responded = probe_once(&shared, &node, last_round_trip).await;
+        node.mark_probed();
         last_round_trip = if has_responded { begin.elapsed() } else { Duration::ZERO };
         let last = node.liveness().last_response();
         let is_recent = last.is_some_and(|last| shared.since_begin() < last + config.leave_after);
@@ -121,6 +122,7 @@ pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: 
     let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
     let health: Option<ProbeHealth> = health.and_then(|text| text.parse().ok());
     node.path().responded(round_trip, health.as_ref().map(|health| health.verdict));
+    node.set_currency(health.as_ref().and_then(|it| it.currency.clone()).unwrap_or_default());
     let leased_until = node.liveness().leased_until();
     node.liveness().responded(sent, shutdown_notice::lease(response.headers()));
     if response.status() != StatusCode::OK {
@@ -146,8 +148,31 @@ pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: 
 /// A region with several nodes is restarted one node at a time, so the shutdown of all of them is an outage.
 fn restart_grace(shared: &Shared, region: usize) -> Option<Duration> {
     let is_alone = shared.nodes().iter().filter(|node| node.region == region).count() == 1;
-    let grace = shared.config.request_timeout.saturating_sub(FAILOVER_RESERVE);
-    is_alone.then_some(grace.min(RESTART_GRACE_MAX))
+    is_alone.then_some(grace(&shared.config))
+}
+
+/// How long requests may be held for a region that is expected to serve again soon.
+pub(super) fn grace(config: &RouterConfig) -> Duration {
+    config.request_timeout.saturating_sub(FAILOVER_RESERVE).min(RESTART_GRACE_MAX)
+}
+
+/// Passes to the selector what the nodes of a region have reported, and whether they were sent a write.
+pub(super) fn report_currency(
+    choice: &mut RegionSelector,
+    region: usize,
+    nodes: &[Arc<Node>],
+    now: Duration,
+) {
+    let mut reports = Vec::new();
+    for node in nodes.iter().filter(|node| node.region == region) {
+        if node.take_was_written() {
+            choice.wrote(region, now);
+        }
+        if node.is_healthy() {
+            reports.push(node.currency());
+        }
+    }
+    choice.currency_reported(region, now, &reports);
 }
 
 /// Whether the region has definitely failed, and for as long as the configuration requires.
@@ -161,6 +186,8 @@ fn has_crashed(shared: &Shared, region: usize) -> bool {
 
 pub(super) async fn decide(shared: Arc<Shared>) {
     let period = (shared.config.probe_interval / 4).max(Duration::from_millis(5));
+    startup::ask_regions(&shared).await;
+    shared.records_read.notify_one();
     let mut last = Instant::now();
     loop {
         let _ = timeout(period, shared.records_read.notified()).await;
@@ -168,6 +195,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         last = Instant::now();
         let regions = 0..shared.config.regions.len();
         let crashed: Vec<bool> = regions.map(|region| has_crashed(&shared, region)).collect();
+        let nodes = shared.nodes().clone();
         let (step, held_for, tokens) = {
             let mut choice = shared.choice();
             if pause > LATE {
@@ -175,6 +203,9 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             }
             crashed.into_iter().enumerate().for_each(|(at, is)| choice.set_crashed(at, is));
             let now = shared.since_begin();
+            for region in 0..shared.config.regions.len() {
+                report_currency(&mut choice, region, &nodes, now);
+            }
             (choice.decide(now), choice.held_for(now), handover::header(&shared.config, &choice))
         };
         match step {
@@ -191,6 +222,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
                 }
             }
         }
+        shared.has_decided.send_if_modified(|has_decided| !std::mem::replace(has_decided, true));
     }
 }
 
@@ -254,7 +286,9 @@ fn records(answer: &Value) -> Vec<(String, Record)> {
         let restored_ms = r.get("restored_ms").and_then(Value::as_u64).unwrap_or(0);
         let incarnation = r.get("incarnation").and_then(Value::as_u64).unwrap_or(0);
         let target = text("target").or(r["handover"]["evacuated_to"].as_str()).map(str::to_owned);
-        Some((text("name")?.to_owned(), Record { status, epoch, restored_ms, incarnation, target }))
+        let is_automatic = r["lost_automatically"] == true;
+        let record = Record { status, epoch, restored_ms, incarnation, target, is_automatic };
+        Some((text("name")?.to_owned(), record))
     };
     regions.filter_map(record).collect()
 }

@@ -9,12 +9,14 @@
 //!   advanced and is Active again or because an operator returned it, unless it is the last resort.
 //! - A rebuilt region receives no traffic until the cluster reports that its backfill is complete,
 //!   or an operator returns it.
-//! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
+//! - Draining keeps its traffic; Evacuated, Lost and Recovering take none. The exception is a region that still serves
+//!   although the `auto` policy has marked it Lost.
 //!
 //! `order` ranks the regions, `handover` decides when traffic returns to a preferred one, and `rejoin` when the router
 //! has missed too much to know. `notices` tracks the abandoned regions of a group of routers, and `targets` has the
-//! rules that use the nodes' health reports. Tested by `region_selector/tests.rs`.
+//! rules that use the nodes' health reports. `currency` avoids regions that lack the traffic's writes. Tested by `region_selector/tests.rs`.
 
+mod currency;
 mod handover;
 mod homes;
 mod notices;
@@ -46,6 +48,8 @@ pub struct Policy {
     pub leave_after: Duration,
     pub leave_degraded: bool,
     pub follow_routers: bool,
+    /// How long the current region may catch up before the traffic leaves it.
+    pub catch_up_grace: Duration,
 }
 
 /// The status of a region as the global group records it.
@@ -102,6 +106,8 @@ pub struct Record {
     pub incarnation: u64,
     /// The target of its evacuation. Below the feature level of handovers, only a Draining region has one.
     pub target: Option<String>,
+    /// It is Lost or Recovering because of the `auto` policy.
+    pub is_automatic: bool,
 }
 
 impl From<&RegionRecord> for Record {
@@ -120,6 +126,7 @@ impl From<&RegionRecord> for Record {
             restored_ms: region.restored_ms.unwrap_or(0),
             incarnation: region.id.incarnation.into(),
             target: target.cloned(),
+            is_automatic: region.automatic_loss.is_some(),
         }
     }
 }
@@ -133,6 +140,8 @@ pub enum Reason {
     Refused,
     /// Its nodes report that it cannot serve writes in time.
     Degraded,
+    /// It has been away, and has not caught up with the other regions in time.
+    Behind,
     /// Another router of the group has left it.
     Notice,
     /// The cluster says that it takes no traffic.
@@ -151,6 +160,7 @@ impl Reason {
             Reason::Silent => "silent".to_owned(),
             Reason::Refused => "refused".to_owned(),
             Reason::Degraded => "degraded".to_owned(),
+            Reason::Behind => "behind".to_owned(),
             Reason::Notice => "notice".to_owned(),
             Reason::Recorded(status) => status.name().to_ascii_lowercase(),
             Reason::Preference => "preference".to_owned(),
@@ -191,6 +201,7 @@ struct Region {
     has_crashed: bool,
     /// Set while its only node may be restarting: for how long it may be silent.
     restart_grace: Option<Duration>,
+    currency: currency::Known,
     handover: handover::Return,
     seen: rejoin::Seen,
     /// The target of the drain that this router observed, in a cluster that does not record it.
@@ -216,6 +227,8 @@ pub struct RegionSelector {
     fenced: Option<handover::Fenced>,
     rejoin: Option<rejoin::Rejoin>,
     declined_returns: u64,
+    /// Whether the current region has been able to serve writes at any time since the router started.
+    has_served: bool,
 }
 
 impl RegionSelector {
@@ -230,6 +243,7 @@ impl RegionSelector {
             fenced: None,
             rejoin: None,
             declined_returns: 0,
+            has_served: false,
         }
     }
 
@@ -406,6 +420,7 @@ impl RegionSelector {
             self.decline_returns(now)
         };
         self.mark_seen();
+        self.note_service(now);
         let step = step?;
         if self.moves.len() == MOVES_MAX {
             self.moves.pop_front();
@@ -417,24 +432,33 @@ impl RegionSelector {
     fn move_to(&mut self, to: usize, reason: Reason, now: Duration) -> Move {
         let from = self.current;
         let step = Move { from, to, reason, is_last_resort: self.regions[to].abandoned.is_some() };
-        match reason {
-            // One that never answered had nothing of this router's clients.
-            Reason::Silent | Reason::Refused if self.regions[from].last_ok.is_none() => {}
-            // The group has left it already.
-            Reason::Silent | Reason::Refused
-                if self.policy.follow_routers && self.is_under_notice(from) => {}
-            Reason::Silent | Reason::Refused => self.abandon(from, reason),
+        let is_automatic = self.regions[from].record.as_ref().is_some_and(|it| it.is_automatic);
+        // The group takes the first region without a notice, so those that did not qualify get one too.
+        let skipped: Vec<usize> = match reason {
+            _ if !self.policy.follow_routers => Vec::new(),
             Reason::Degraded => {
-                // The group takes the first region without a notice, so those that did not qualify get one too.
-                let skipped: Vec<usize> = self
-                    .preceding(to)
-                    .filter(|at| *at != from && self.is_usable(*at, now))
-                    .collect();
-                if self.policy.follow_routers {
-                    skipped.into_iter().for_each(|at| self.abandon_as(at, "skipped".to_owned()));
-                }
+                self.preceding(to).filter(|at| *at != from && self.is_usable(*at, now)).collect()
+            }
+            Reason::Silent | Reason::Refused | Reason::Behind | Reason::Recorded(Status::Lost)
+                if self.has_served =>
+            {
+                self.stale_before(to, now)
+            }
+            _ => Vec::new(),
+        };
+        skipped.into_iter().for_each(|at| self.abandon_as(at, "skipped".to_owned()));
+        match reason {
+            // One that never answered, or never served, had nothing of this router's clients.
+            Reason::Silent | Reason::Refused if self.regions[from].last_ok.is_none() => {}
+            Reason::Behind | Reason::Recorded(_) if !self.has_served => {}
+            // The group has left it already.
+            Reason::Silent | Reason::Refused | Reason::Behind | Reason::Recorded(_)
+                if self.policy.follow_routers && self.is_under_notice(from) => {}
+            Reason::Silent | Reason::Refused | Reason::Behind | Reason::Degraded => {
                 self.abandon(from, reason);
             }
+            // Without a notice, another router of the group could stay there.
+            Reason::Recorded(_) if is_automatic => self.abandon(from, reason),
             Reason::Notice | Reason::Recorded(_) | Reason::Preference | Reason::Unproven => {}
         }
         if matches!(reason, Reason::Degraded | Reason::Notice) {
@@ -462,13 +486,17 @@ impl RegionSelector {
             None => None,
         };
         if let Some(reason) = outage {
-            let to = self.next(now).or_else(|| self.last_resort(self.regions.len(), now))?;
-            return Some((to, reason));
+            return Some((self.failover_target(reason, now)?, reason));
         }
         if self.policy.follow_routers && self.is_under_notice(from) {
             // If every region has a notice, the group meets in the first one that can serve.
             let to = self.followed_target(now).or_else(|| self.last_resort(from, now))?;
-            return Some((to, Reason::Notice));
+            return (!self.keeps_traffic_from(to, now)).then_some((to, Reason::Notice));
+        }
+        if self.stays_behind(now)
+            && let Some(to) = self.failover_target(Reason::Behind, now)
+        {
+            return Some((to, Reason::Behind));
         }
         let degraded = self.degraded_target(now).map(|to| (to, Reason::Degraded));
         degraded.or_else(|| self.return_target(now))
@@ -476,7 +504,10 @@ impl RegionSelector {
 
     /// Whether the traffic should return to a region, provided that it responds.
     fn would_return(&self, at: usize, now: Duration) -> bool {
-        self.is_preferred(at) && self.is_open(at) && !self.is_avoided(at, now)
+        self.is_preferred(at)
+            && self.is_open(at)
+            && !self.is_avoided(at, now)
+            && !self.keeps_traffic_from(at, now)
     }
 
     fn is_avoided(&self, at: usize, now: Duration) -> bool {

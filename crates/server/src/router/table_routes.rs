@@ -85,6 +85,10 @@ pub(super) fn detour(shared: &Shared, operation: Option<Operation>, body: &[u8])
         true => shared.choice().is_usable(region, now),
         false => shared.choice().serves_own_tables(region, now),
     };
+    // The `auto` policy may have moved the write region away from the region that has the table's latest writes.
+    if shared.choice().keeps_traffic_from(region, now) {
+        return None;
+    }
     let tokens = (routes.iter())
         .fold(Tokens::default(), |tokens, (route, _)| tokens.with_table(&route.table, route.epoch));
     let tokens = tokens.to_string().parse().ok().filter(|_| is_reachable)?;

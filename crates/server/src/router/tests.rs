@@ -9,6 +9,7 @@ mod owners;
 mod regional;
 mod resend;
 mod stale_tables;
+mod startup;
 mod table_names;
 mod table_routes;
 mod unavailable_tables;

@@ -47,6 +47,20 @@ enum Strong {
 const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Event::RouterCutOff];
 
 pub const BUGS: &[Bug] = &[
+    bug("stale-region-serves", Planted::StaleRegionServes, &[Event::RegionReturns])
+        .violating("stale-regions"),
+    bug(
+        "router-follows-automatic-loss",
+        Planted::RouterFollowsAutomaticLoss,
+        &[Event::RegionReturns],
+    )
+    .violating("stale-regions"),
+    bug(
+        "stale-background-writes",
+        Planted::StaleBackgroundWrites,
+        &[Event::RegionReturns, Event::Rewinds],
+    )
+    .violating("rewinds"),
     bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("cursors"),
     // A drop raises the resend limits, so older writes are discarded instead of resurrecting their items.
     bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
@@ -257,7 +271,9 @@ impl Bug {
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
             // The home region is never evacuated, and the routers prefer the first.
             let moves_routers = self.property != Some("counters") || plan.home != 0;
+            let needs_policy = self.planted == Planted::RouterFollowsAutomaticLoss;
             sleeps
+                && (plan.auto_fail_ms.is_some() || !needs_policy)
                 && moves_routers
                 && plan.setting().all(|it| it.kind() == Kind::Table || self.needs.contains(&it))
                 && plan.workloads().count() == 1

@@ -89,7 +89,8 @@ impl<'o> Writer<'o> {
             let units = chunk.iter().flatten().map(|write| write_units(put_bytes_of(write))).sum();
             self.operation.interruptible(rt::sleep_until(pacer.reserve(units)).map(Ok)).await?;
         }
-        let _permit = admission.background(self.operation.record.table).await;
+        let admitted = self.operation.node.admit_job_writes(self.operation.record.table);
+        let _permit = self.operation.interruptible(admitted.map(Ok)).await?;
         let table = self.confirm().await?;
         rt::intercept(rt::Point::BulkPutConfirmed).await;
         sending(chunk.len() as u64);
@@ -126,7 +127,8 @@ impl<'o> Writer<'o> {
             Err(message) => return Ok(Outcome::Invalid(message)),
         };
         let request = ItemRequest::Write(Arc::clone(&write));
-        let (began, mut backoff) = (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        let mut began = rt::now();
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let reason =
                 match self.operation.node.items.write_for_job(table.id, &request, self.token).await
@@ -164,6 +166,10 @@ impl<'o> Writer<'o> {
                 return Err(Stop::failed("TableUnavailable", message));
             }
             backoff.wait().await;
+            let current = self.operation.node.await_current(table.id);
+            if self.operation.interruptible(current.map(Ok)).await? {
+                began = rt::now();
+            }
             self.confirm().await?;
         }
     }

@@ -4,6 +4,7 @@
 //!
 //! - The writes of earlier leaders are fenced before the first write, and its own before the end is recorded.
 //! - Every write after the history that it reads leaves an item or a tombstone, which fails its condition.
+//! - It pauses while its region is not current, because the conditions would be evaluated on old items.
 //! - At most one chunk is written beyond the checkpoint.
 //! - Unlike a client's write, a write with an unknown outcome is sent again. If its condition fails on an item that
 //!   has the old state, it counts as written.
@@ -181,7 +182,8 @@ impl Executor {
         if let Some(pacer) = &self.pacer {
             self.interruptible(rt::sleep_until(pacer.reserve(chunk.len() as u64)).map(Ok)).await?;
         }
-        let _permit = self.node.hosting.admission.background(self.record.plan.table).await;
+        let admitted = self.node.admit_job_writes(self.record.plan.table);
+        let _permit = self.interruptible(admitted.map(Ok)).await?;
         let (table, now_ms) = (self.check().await?, self.node.options.clock.now_ms());
         let mut writes = Vec::new();
         for undo in chunk {
@@ -204,7 +206,8 @@ impl Executor {
     async fn write(&self, expected: Outcome, write: Option<Write>) -> Result<Outcome, Failure> {
         let Some(write) = write.map(Arc::new) else { return Ok(expected) };
         let (table, request) = (self.record.plan.table, ItemRequest::Write(Arc::clone(&write)));
-        let (began, mut backoff) = (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        let mut began = rt::now();
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let reason = match self.node.items.write_for_job(table, &request, self.token).await {
                 Ok(ItemAnswer::Write(outcome)) => match outcome {
@@ -230,6 +233,11 @@ impl Executor {
                 return Err(Failure { code: "TableUnavailable".to_owned(), message });
             }
             backoff.wait().await;
+            while self.node.confirm_current(table).await.is_err() {
+                self.target(&self.node.control.region_state())?;
+                backoff.wait().await;
+                began = rt::now();
+            }
             self.target(&self.node.control.region_state())?;
         }
     }

@@ -23,6 +23,7 @@ use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, Mark, OperationNote, Stall};
+use meridian_replica::currency::Pause;
 use meridian_replica::tasks::leader_tasks::Next;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
@@ -77,6 +78,15 @@ pub(super) fn stall_of(node: &Node, entry: &Entry) -> Option<(u64, String)> {
         None => String::new(),
     };
     Some((stall.idle_ms, format!("no progress for {}{sequel}", in_words(idle))))
+}
+
+/// Why a job that writes to a replicated table is paused.
+pub(super) fn pause_of(node: &Node, entry: &Entry) -> Option<Pause> {
+    let table = entry.watch.as_ref()?.table?;
+    if !matches!(entry.kind, Kind::Rewind | Kind::BulkPut) {
+        return None;
+    }
+    node.items.currency.check_background(table).err()
 }
 
 /// The instance and the highest mark of each operation, by its id.
@@ -196,6 +206,7 @@ impl Deadlines {
             };
             let waits = is_queued || is_memory_used && uses_restore_memory(entry.kind);
             stall.excuse = outage(&self.node, entry.kind, watch.table)
+                .or_else(|| pause_of(&self.node, entry).map(|pause| pause.to_string()))
                 .or_else(|| waits.then(|| "it waits for other operations".to_owned()));
             stall.idle_ms += elapsed_ms;
             stall.counted_ms += if stall.excuse.is_none() { elapsed_ms } else { 0 };

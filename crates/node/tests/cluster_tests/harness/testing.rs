@@ -58,6 +58,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         encryption: None,
         delays: Delays::default(),
         auto_fail_ms: None,
+        stale_wait: Some(Duration::from_secs(10)),
         repair_delay_ms: 300_000,
         operation_deadline: Duration::from_secs(24 * 3600),
         snapshot_bytes_per_s_max: 0,

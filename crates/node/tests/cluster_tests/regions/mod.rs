@@ -1,6 +1,7 @@
 //! Tests of replication between regions, and of regions that are lost or added.
 
 mod backfills;
+pub(crate) mod currency;
 pub(crate) mod delayed_steps;
 mod drills;
 pub(crate) mod handover;

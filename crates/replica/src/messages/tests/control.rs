@@ -104,6 +104,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::FenceTables { .. },
         RegionsRequest::FenceEpochs { .. },
         RegionsRequest::Merged,
+        RegionsRequest::Currency { .. },
     );
 }
 
@@ -160,6 +161,7 @@ fn control_responses_match_their_samples() {
         RegionsAnswer::Table(_),
         RegionsAnswer::Contents(_),
         RegionsAnswer::Sleepers { .. },
+        RegionsAnswer::Currency(_),
         RegionsAnswer::Removed(_),
         RegionsAnswer::Progress(_),
         RegionsAnswer::Fill(_),

@@ -49,10 +49,9 @@ impl SimulatedRouter {
         read(&self.edge.shared.choice(), self.edge.shared.since_begin())
     }
 
-    /// Whether the current region has a healthy node.
+    /// As `GET /health/ready`.
     pub fn is_ready(&self) -> bool {
-        let region = self.edge.shared.course.borrow().region;
-        self.edge.shared.has_healthy_node(region)
+        self.edge.shared.readiness().is_ok()
     }
 
     /// As `POST /admin/router/return`.

@@ -64,5 +64,6 @@ fn candidates(shared: &Shared, response: &Response<Bytes>) -> Vec<usize> {
     let (choice, now) = (shared.choice(), shared.since_begin());
     let is_listed = |region: usize| listed.split(',').any(|name| name == shared.name(region));
     let regions = 0..shared.config.regions.len();
-    regions.filter(|region| is_listed(*region) && choice.is_usable(*region, now)).collect()
+    let can_serve = |region: usize| choice.is_usable(region, now) && !choice.is_behind(region);
+    regions.filter(|region| is_listed(*region) && can_serve(*region)).collect()
 }

@@ -171,7 +171,7 @@ impl RegionSelector {
         if self.is_rejoining() {
             return self.rejoin_handover(now);
         }
-        let at = self.usable(now).find(|at| self.would_return(*at, now))?;
+        let at = self.usable(now).find(|at| self.would_return(*at, now) && !self.is_behind(*at))?;
         let region = &self.regions[at];
         let is_active = region.record.as_ref().is_some_and(|it| it.status == Status::Active);
         let is_wanted = is_active && region.handover.is_supported() && self.releases().is_empty();
@@ -209,7 +209,8 @@ impl RegionSelector {
             let Region { record, handover, .. } = &self.regions[to];
             if !handover.is_supported() {
                 let awaits_record = handover.is_resumed && record.is_none();
-                return (!awaits_record && self.is_usable(to, now))
+                let is_current = !self.is_behind(to) && !self.has_gap(to);
+                return (!awaits_record && is_current && self.is_usable(to, now))
                     .then_some((to, Reason::Preference));
             }
             let (released, _) = self.releases().into_iter().find(|release| release.1 == to)?;

@@ -27,7 +27,8 @@ impl RegionSelector {
         homes.sort_by_key(|at| {
             let was_left_for_serving = self.evacuation_target(*at) == Some(serving);
             let region = &self.regions[*at];
-            (region.is_catching_up, !was_left_for_serving, !self.is_open(*at), region.number)
+            let is_stale = region.is_catching_up || self.is_behind(*at);
+            (is_stale, !was_left_for_serving, !self.is_open(*at), region.number)
         });
         homes
     }

@@ -14,6 +14,7 @@ impl RegionSelector {
             healthy: self.responds(at, now),
             abandoned: region.is_left(),
             degraded: self.is_degraded(at, now),
+            currency: Some(self.currency(at).into()),
             notice: self.is_under_notice(at),
             state: region.record.as_ref().map(|r| RegionState::from(r.status.name().to_owned())),
             epoch: region.record.as_ref().map(|r| r.epoch),
@@ -56,6 +57,7 @@ impl RegionSelector {
                 order.push(at);
             }
         }
+        order.sort_by_key(|at| self.staleness(*at));
         order
     }
 }

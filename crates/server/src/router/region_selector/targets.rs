@@ -42,6 +42,7 @@ impl RegionSelector {
         let mut origins =
             (0..self.regions.len()).filter(|it| *it != at && self.refuses(*it).is_none());
         self.is_usable(at, now)
+            && !self.is_behind(at)
             && origins.all(|origin| lag_ms(origin).is_some_and(|ms| *ms <= READ_SHARE_LAG_MS_MAX))
     }
 
@@ -58,23 +59,28 @@ impl RegionSelector {
         }
         let name = &self.regions[self.current].name;
         let recovered = (0..self.regions.len()).filter(|at| self.can_take_back(*at, now));
-        self.usable(now).chain(recovered).find(|at| {
+        self.usable(now).chain(recovered).filter(|at| !self.is_behind(*at)).find(|at| {
             self.report(*at, now).is_some_and(|(_, health)| health.can_replace(name, degraded_ms))
         })
     }
 
-    /// The region to which this router follows its group. One that has just started does not wait until that region
-    /// is proven, because it would write to the wrong region meanwhile.
+    /// The region to which this router follows its group.
     pub(super) fn followed_target(&self, now: Duration) -> Option<usize> {
-        let is_starting = now < self.policy.leave_after * 2;
-        let unproven =
-            self.order().find(|at| is_starting && self.is_open(*at) && self.responds(*at, now));
-        unproven.or_else(|| self.usable(now).next())
+        self.unproven_target(now).or_else(|| self.usable(now).next())
+    }
+
+    /// A router that has just started does not wait until another region is proven, because it would write to the wrong
+    /// region meanwhile.
+    pub(super) fn unproven_target(&self, now: Duration) -> Option<usize> {
+        let is_starting = now < self.policy.leave_after * 2 || !self.has_served;
+        self.order().find(|at| is_starting && self.is_open(*at) && self.responds(*at, now))
     }
 
     /// The first abandoned region before position `before` that can take over from the current one.
     pub(super) fn last_resort(&self, before: usize, now: Duration) -> Option<usize> {
-        (0..before).find(|at| self.can_take_back(*at, now) && self.has_caught_up(*at, now))
+        let able =
+            (0..before).filter(|at| self.can_take_back(*at, now) && self.has_caught_up(*at, now));
+        able.min_by_key(|at| self.staleness(*at))
     }
 
     /// Whether another region is abandoned, but is in service and still has its data.

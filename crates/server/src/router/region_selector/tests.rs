@@ -1,5 +1,6 @@
 //! Tests of `region_selector`.
 
+mod currency;
 mod degraded;
 mod handover;
 mod last_resort;
@@ -36,8 +37,12 @@ impl Script {
 
     /// A router with both optional settings on or off.
     fn with(is_enabled: bool) -> Self {
-        let policy =
-            Policy { leave_after: LEAVE, leave_degraded: is_enabled, follow_routers: is_enabled };
+        let policy = Policy {
+            leave_after: LEAVE,
+            leave_degraded: is_enabled,
+            follow_routers: is_enabled,
+            catch_up_grace: ms(4_000),
+        };
         let choice = RegionSelector::new(NAMES.iter().map(|n| (*n).to_owned()), policy);
         let reports = Default::default();
         Script { choice, restored_ms: 0, incarnation: 0, reports, now: 0, moves: Vec::new() }
@@ -86,6 +91,7 @@ impl Script {
                     self.choice.answered(at, ms(self.now));
                     if let Some(health) = &self.reports[at] {
                         self.choice.reported(at, ms(self.now), health.clone());
+                        self.choice.currency_reported(at, ms(self.now), health.currency.as_slice());
                     }
                 }
             }
@@ -99,7 +105,8 @@ impl Script {
 
     fn record(&mut self, name: &str, status: Status, epoch: u64) -> &mut Self {
         let (restored_ms, incarnation) = (self.restored_ms, self.incarnation);
-        let record = Record { status, epoch, restored_ms, incarnation, target: None };
+        let record =
+            Record { status, epoch, restored_ms, incarnation, target: None, is_automatic: false };
         self.choice.recorded(name, record);
         self
     }
@@ -175,6 +182,7 @@ fn a_draining_region_keeps_its_traffic_until_it_is_evacuated() {
     s.choice.recorded(
         "a",
         Record {
+            is_automatic: false,
             status: Status::Draining,
             epoch: 2,
             restored_ms: 0,

@@ -21,6 +21,7 @@ use meridian_control::region::RegionState;
 use meridian_node::{Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, PREDECESSOR_SILENCE, ROLLBACK_CHECK_TIMEOUT};
 use meridian_runtime as rt;
+use meridian_server::config::STALE_WAIT_DEFAULT;
 use meridian_storage::EngineKind;
 use meridian_transport::Listener;
 use std::sync::atomic::Ordering::Relaxed;
@@ -279,6 +280,7 @@ impl Host {
             encryption: None,
             delays: Default::default(),
             auto_fail_ms: plan.auto_fail_ms,
+            stale_wait: Some(STALE_WAIT_DEFAULT),
             repair_delay_ms: plan.repair_delay_ms,
             operation_deadline: std::time::Duration::from_secs(24 * 3600),
             snapshot_bytes_per_s_max: 1 << 20,

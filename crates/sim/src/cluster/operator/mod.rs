@@ -16,6 +16,7 @@ pub mod rebuild;
 pub mod regions;
 pub mod replicas;
 pub mod requests;
+pub mod returns;
 pub mod rpo_limit;
 pub mod session;
 pub mod setup;

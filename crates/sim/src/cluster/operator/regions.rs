@@ -9,7 +9,7 @@ use crate::cluster::operator::failback::{abort, return_all};
 use crate::cluster::operator::procedures::guest;
 use crate::cluster::operator::rebuild::{await_all_active, destroy_and_rebuild};
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{kept_table, rpo_limit, two_regions};
+use crate::cluster::operator::{kept_table, returns, rpo_limit, two_regions};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
@@ -25,7 +25,9 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACTIONS: [Event; 10] = [
+const ACTIONS: [Event; 12] = [
+    Event::RegionReturns,
+    Event::ColdStart,
     Event::Evacuation,
     Event::TableKept,
     Event::RegionOutage,
@@ -52,6 +54,8 @@ pub async fn run(world: Arc<World>) {
         let away = world.plan.away(&mut operator.dice);
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,
+            Event::RegionReturns => returns::fail_and_return(&mut operator).await,
+            Event::ColdStart => returns::cold_start(&mut operator).await,
             Event::TableKept => {
                 actions.retain(|it| *it != action);
                 kept_table::run(&mut operator, away).await;

@@ -18,7 +18,7 @@ impl Plan {
         let (is_possible, chance) = match event {
             // Tables.
             ColdTable | MovedTable => (is_global, usual),
-            RoamingTable | RoutedTable => (is_global && level >= 3, usual),
+            RoamingTable | RoutedTable | ReturningTable => (is_global && level >= 3, usual),
             StrongTable => (self.nodes.len() == STRONG_REGIONS && level >= 2, usual),
             // Features.
             Counters => (has(ItemsTable) && is_global, LIKELY),
@@ -35,6 +35,7 @@ impl Plan {
                 (self.idle_before_sleep.is_some() && level >= 3 && !has(ItemsTable), usual / 3)
             }
             AllClocksStep => (level >= 3 && !has(DaysPass), usual / 2),
+            Rewinds => (has(ReturningTable) && level >= 4, LIKELY),
             Settings => (true, LIKELY),
             // Faults.
             ObjectsDamaged => (has(AccountsTable), usual),
@@ -44,6 +45,8 @@ impl Plan {
             // Actions on regions.
             Evacuation | RegionOutage => (is_global, usual.midpoint(LIKELY)),
             RegionDestroyed | EvacuationAborted => (is_global, usual),
+            RegionReturns => (has(ReturningTable), 1000),
+            ColdStart => (has(ReturningTable), usual),
             MajorityOfLogsLost => (is_global, LIKELY),
             RegionRolledBack => (self.strong.is_some_and(|it| !it.changes_mode), LIKELY),
             FailedWithoutMajority => (has(TwoRegions), LIKELY),

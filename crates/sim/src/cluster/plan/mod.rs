@@ -13,7 +13,7 @@ pub use script::{Step, When};
 pub use shape::{REGIONS, Site, StrongPlan, is_large};
 
 use crate::cluster::record::event::{Event, Kind};
-use crate::cluster::workload::tables::{COLD, ITEMS, MOVED};
+use crate::cluster::workload::tables::{COLD, ITEMS, MOVED, RETURNING};
 use crate::cluster::workload::{WORKLOADS, Workload};
 use crate::random::Dice;
 use meridian_base::NodeId;
@@ -170,7 +170,7 @@ impl Plan {
 
     /// The tables that have a replica in each of [`Plan::regions`].
     pub fn global_tables(&self) -> impl Iterator<Item = &'static str> {
-        [ITEMS, COLD, MOVED].into_iter().filter(|name| self.has_table(name))
+        [ITEMS, COLD, MOVED, RETURNING].into_iter().filter(|name| self.has_table(name))
     }
 
     /// The tables that get the RPO limit, if there is one.

@@ -94,6 +94,7 @@ impl Plan {
             0..5 => (Event::FeatureLevel1, 1),
             5..10 => (Event::FeatureLevel2, 2),
             10..20 => (Event::FeatureLevel3, 3),
+            20..30 => (Event::FeatureLevel4, 4),
             _ => return,
         };
         self.setting.insert(shape);

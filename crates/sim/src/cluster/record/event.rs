@@ -58,6 +58,7 @@ events! {
         FeatureLevel1
         FeatureLevel2
         FeatureLevel3
+        FeatureLevel4
     }
     Table {
         ItemsTable
@@ -71,6 +72,7 @@ events! {
         OrdersTable
         SwappedTables
         RoutedTable
+        ReturningTable
     }
     Feature {
         Counters
@@ -86,6 +88,7 @@ events! {
         AllClocksStep
         Settings
         Observer
+        Rewinds
     }
     Fault {
         Kill
@@ -143,6 +146,8 @@ events! {
         Evacuation
         EvacuationAborted
         RegionOutage
+        RegionReturns
+        ColdStart
         NodeReplaced
         NodeDrained
         AllNodesReplaced
@@ -199,6 +204,11 @@ events! {
         RequestFenced
         CounterChecked
         RouterFollowed
+        ReturnChecked
+        RegionMayBeStale
+        AutomaticFailback
+        RewindStarted
+        RewindChecked
         RebuildNoticed
         DelayedWriteRefused
         ServedByOtherRegion
@@ -310,6 +320,8 @@ pub const LOGGED: &[(&str, Event)] = &[
     ("event=\"transaction_recovered\"", Event::TransactionRecovered),
     ("event=\"region_marked_lost\"", Event::RegionLostAutomatically),
     (" standby=", Event::StandbyReactivated),
+    ("event=\"region_may_be_stale\"", Event::RegionMayBeStale),
+    ("event=\"automatic_failback\"", Event::AutomaticFailback),
     ("event=\"replica_rebuilt\"", Event::ReplicaRebuilt),
     ("event=\"new_incarnation\"", Event::NewIncarnation),
     ("event=\"commit_times_ahead\"", Event::CommitTimesAhead),

@@ -120,6 +120,16 @@ impl Routers {
         self.machines[router].pause(duration).await;
     }
 
+    /// Ends a router's process until [`Routers::restart`].
+    pub fn kill(&self, router: usize) {
+        self.machines[router].kill();
+    }
+
+    /// What a load balancer's health check finds while the router runs.
+    pub fn is_ready(&self, router: usize) -> bool {
+        self.machines[router].router().is_ready()
+    }
+
     /// Kills a router and starts another process, with or without its state file.
     pub fn restart(&self, world: &Arc<World>, router: usize, keeps_state: bool) {
         if !keeps_state {

@@ -122,6 +122,12 @@ impl Machine {
         state.checks.restarted();
     }
 
+    pub(super) fn kill(&self) {
+        let mut state = self.state();
+        rt::kill(state.process);
+        state.running_since = None;
+    }
+
     /// The next process starts in the first region. If the traffic is elsewhere, that is a move without a handover.
     pub(super) fn lose_state(&self, journal: &Journal) {
         if self.router().inspect(|selector, _| selector.current()) != 0 {

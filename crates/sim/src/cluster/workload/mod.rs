@@ -17,6 +17,7 @@ pub mod tables;
 pub mod vectors;
 
 use crate::cluster::operator::procedures::swaps;
+use crate::cluster::operator::returns;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use futures_util::future::{BoxFuture, join_all};
@@ -51,6 +52,7 @@ pub const WORKLOADS: &[Workload] = &[
     orders::ORDERS_TABLE,
     swaps::SWAPPED_TABLES,
     routed::ROUTED_TABLE,
+    returns::RETURNING_TABLE,
 ];
 
 /// The results of tasks. A task that panics has none, and the runtime reports the panic.

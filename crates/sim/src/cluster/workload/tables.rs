@@ -25,6 +25,8 @@ pub const MOVED: &str = "moved";
 pub const ROAMING: &str = "roaming";
 /// In some seeds, a regional table that an evacuation leaves behind, and that then gets a replica in the target.
 pub const KEPT: &str = "kept";
+/// In some seeds, a global table that is written only while the routers' region fails and returns.
+pub const RETURNING: &str = "returning";
 pub const INDEX: &str = "by-g";
 /// In some seeds, an index of [`ITEMS`] on `e`, whose only component is the value.
 pub const VECTOR_INDEX: &str = "by-e";

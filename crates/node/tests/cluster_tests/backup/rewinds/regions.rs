@@ -7,6 +7,7 @@ use super::{
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, put,
 };
+use crate::cluster_tests::regions::currency::{isolate, set_faults};
 use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::{MoveRequest, OperationState, RewindRequest};
@@ -228,5 +229,37 @@ async fn a_strong_table_is_rewound_from_any_replica() {
     write(cluster.node(3), "d=later").await;
     assert_eq!(counted(rewind(second, &request).await.counts), [1, 1, 4, 1]);
     all_hold(&cluster, "a=1 b=1 d=later").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewind_pauses_while_its_region_is_cut_off_and_keeps_the_writes_of_the_other() {
+    let cluster = global_table(2).await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    write(first, "a=1 b=1").await;
+    let to_ms = moment(first).await;
+    write(first, "a=bad b=bad").await;
+    let request = between(to_ms, moment(first).await);
+    all_hold(&cluster, "a=bad b=bad").await;
+    first.tasks.set_suspended("rewinds", true);
+    let started = begin(first, &request).await;
+
+    set_faults(&cluster, &[isolate(1)]);
+    write(second, "a=good").await;
+    let is_paused = async || {
+        let operations = first.call(AdminCall::Operations).await.unwrap_or_default();
+        operations
+            .to_string()
+            .contains("paused, because the region lacks the latest writes of region-2")
+    };
+    eventually("the rewind is listed as paused", is_paused).await;
+    first.tasks.set_suspended("rewinds", false);
+    // Long enough for a rewind that does not pause to write both items.
+    rt::sleep(Duration::from_secs(4)).await;
+    holds(first, "a=bad b=bad").await;
+
+    set_faults(&cluster, &[]);
+    assert_eq!(counted(ended(first, &started).await.counts), [1, 0, 0, 1]);
+    all_hold(&cluster, "a=good b=1").await;
     cluster.stop().await;
 }

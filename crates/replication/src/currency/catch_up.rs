@@ -1,0 +1,161 @@
+//! Asks the other nodes about their currency, and proves by log positions that this region has an origin's writes.
+//!
+//! # Invariants
+//!
+//! - At most two nodes of a region run the proof for an origin. The others adopt their result.
+
+use super::rule::{Reports, WantedProof};
+use super::view::is_reachable;
+use crate::context::Replication;
+use crate::failover::handover_proof::Proof;
+use futures_util::future::join_all;
+use meridian_base::{NodeId, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::GlobalState;
+use meridian_replica::currency::origins_of;
+use meridian_replica::messages::regions::{CurrencyReport, RegionsAnswer, RegionsRequest};
+use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
+use meridian_transport::CURRENCY_REPORTS;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least time between two rounds of requests.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the second node leaves a proof to the first.
+const SECOND_PROVER_DELAY: Duration = Duration::from_secs(2);
+/// The timeout of a proof doubles after each failure, so that a backlog of any size is eventually covered.
+const PROOF_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const PROOF_TIMEOUT_MAX: Duration = Duration::from_secs(64);
+const PROOF_BACKOFF: Duration = Duration::from_millis(100);
+/// What an origin accepts during a proof of this duration is ordinary replication lag.
+const PROOF_DURATION_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(node: &Arc<Replication>) {
+    let state = &node.regions.currency;
+    let mut proofs: BTreeMap<String, (WantedProof, Task)> = BTreeMap::new();
+    loop {
+        state.needs_reports.notified().await;
+        let (reports, earlier_peers) = collect_reports(node).await;
+        let mut wanted = Vec::new();
+        if let Some(tracker) = state.tracker().as_mut() {
+            tracker.receive(&reports);
+            wanted = tracker.wanted_proofs();
+        }
+        proofs.retain(|_, (proof, task)| wanted.contains(proof) && !task.is_finished());
+        for proof in wanted {
+            let can_prove = |peer: &&CurrencyReport| {
+                peer.has_majority && peer.gaps.get(&proof.origin).is_some_and(|it| it.is_reachable)
+            };
+            let delay = match earlier_peers.iter().filter(can_prove).count() {
+                0 => Duration::ZERO,
+                1 => SECOND_PROVER_DELAY,
+                _ => continue,
+            };
+            proofs.entry(proof.origin.clone()).or_insert_with(|| {
+                (proof.clone(), Task::start(prove(Arc::clone(node), proof, delay)))
+            });
+        }
+        rt::sleep(ROUND_INTERVAL).await;
+    }
+}
+
+/// Also returns the reports of the nodes of this region that have a lower id.
+async fn collect_reports(node: &Replication) -> (Reports, Vec<CurrencyReport>) {
+    let global = node.control.global_state();
+    let own = node.regions.own();
+    let asked_at = node.regions.currency.now();
+    let origins =
+        node.regions.currency.tracker().as_ref().map(|it| it.origins()).unwrap_or_default();
+    let mut asked = Vec::new();
+    for region in origins.iter().map(String::as_str).chain([own]) {
+        let nodes = global.nodes_of(region).map(|(id, _)| id);
+        let reachable = nodes.filter(|id| *id != node.id() && is_reachable(node, *id));
+        asked.extend(reachable.map(|id| (id, region)));
+    }
+    let responses =
+        join_all(asked.iter().map(|(id, region)| ask(node, &global, *id, region))).await;
+    let mut reports = Reports { asked_at, ..Reports::default() };
+    let mut earlier_peers = Vec::new();
+    for ((id, region), response) in asked.into_iter().zip(responses) {
+        let Some(report) = response else { continue };
+        if region != own {
+            reports.origins.entry(region.to_owned()).or_default().push(report);
+            continue;
+        }
+        if id < node.id() {
+            earlier_peers.push(report.clone());
+        }
+        reports.peers.push(report);
+    }
+    (reports, earlier_peers)
+}
+
+async fn ask(
+    node: &Replication,
+    global: &GlobalState,
+    peer: NodeId,
+    region: &str,
+) -> Option<CurrencyReport> {
+    let own = node.regions.own();
+    if node.peers.protocol(peer)? < CURRENCY_REPORTS {
+        // A node of an earlier release always serves. That proves nothing about this node's own region.
+        let takes_traffic = global.regions().get(region)?.takes_traffic();
+        let assumed = CurrencyReport { has_majority: true, takes_traffic, ..Default::default() };
+        return (region != own).then_some(assumed);
+    }
+    let request = RegionsRequest::Currency { region: own.to_owned() };
+    match rt::timeout(REPORT_TIMEOUT, node.call_regions(peer, &request)).await {
+        Ok(Ok(RegionsAnswer::Currency(report))) => Some(report),
+        _ => None,
+    }
+}
+
+/// The origin keeps writing during a proof, so a long one is repeated for as long as the backlog shrinks quickly.
+async fn prove(node: Arc<Replication>, proof: WantedProof, delay: Duration) {
+    rt::sleep(delay).await;
+    let state = &node.regions.currency;
+    let is_wanted =
+        || state.tracker().as_ref().is_some_and(|it| it.wanted_proofs().contains(&proof));
+    let mut timeout = PROOF_TIMEOUT_MIN;
+    let mut previous: Option<Duration> = None;
+    while is_wanted() {
+        let began = state.now();
+        if let Err(missing) = attempt(&node, &proof, timeout).await {
+            tracing::debug!(origin = proof.origin, missing, "the region has not caught up yet");
+            if state.now() >= began + timeout {
+                timeout = PROOF_TIMEOUT_MAX.min(2 * timeout);
+            }
+            rt::sleep(PROOF_BACKOFF).await;
+            continue;
+        }
+        let took = state.now() - began;
+        let is_steady = previous.replace(took).is_some_and(|previous| 2 * took >= previous);
+        if (took <= PROOF_DURATION_MAX || is_steady)
+            && let Some(tracker) = state.tracker().as_mut()
+        {
+            return tracker.proven(&proof, began);
+        }
+    }
+}
+
+async fn attempt(
+    node: &Replication,
+    wanted: &WantedProof,
+    timeout: Duration,
+) -> Result<(), String> {
+    let global = node.control.global_state();
+    let own = node.regions.own();
+    let shared = global.tables_of(own).map(|(_, table, _)| table);
+    let shared = shared.filter(|table| origins_of(table, own).any(|name| *name == wanted.origin));
+    let tables: BTreeSet<TableId> = shared.map(|table| table.table).collect();
+    let proof = Proof::new(node, &global, own, timeout)?.only(&tables);
+    let proof = if wanted.needs_relays { proof } else { proof.without_relays() };
+    proof.delivered_from(&wanted.origin, &RegionsRequest::ReplicationStatus).await?;
+    if global.feature_level().allows(Feature::Handovers) {
+        proof.merged().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,274 @@
+//! Regions of one node each, which exchange reports every 100 ms and can prove a gap at once.
+
+use super::*;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const STEP: Duration = Duration::from_millis(100);
+const STALE_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Region {
+    tracker: Option<Tracker>,
+    last_write: Option<Duration>,
+    received: BTreeMap<usize, Duration>,
+    heard: BTreeMap<usize, Duration>,
+}
+
+struct Cluster {
+    now: Duration,
+    regions: Vec<Region>,
+    stale_wait: Option<Duration>,
+    down: BTreeSet<usize>,
+    isolated: BTreeSet<usize>,
+    lost: BTreeSet<usize>,
+    writers: BTreeSet<usize>,
+    /// While it is set, no proof succeeds.
+    has_backlog: bool,
+}
+
+impl Cluster {
+    fn new(regions: usize) -> Cluster {
+        let mut cluster = Cluster {
+            now: Duration::ZERO,
+            regions: (0..regions).map(|_| Region::default()).collect(),
+            stale_wait: Some(STALE_WAIT),
+            down: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            writers: BTreeSet::new(),
+            has_backlog: false,
+        };
+        cluster.run(1);
+        assert_eq!(cluster.states(), "C".repeat(regions), "a cold start needs no wait");
+        cluster
+    }
+
+    fn links(&self, one: usize, other: usize) -> bool {
+        one != other
+            && [one, other].iter().all(|it| !self.down.contains(it) && !self.isolated.contains(it))
+    }
+
+    fn view(&self, at: usize) -> View {
+        let region = &self.regions[at];
+        let others = || (0..self.regions.len()).filter(|other| *other != at);
+        let origin = |other: usize| Origin {
+            number: other as u16,
+            is_absent: self.now > region.heard.get(&other).copied().unwrap_or_default() + ABSENCE,
+            is_reachable: self.links(at, other),
+            is_lost: self.lost.contains(&other),
+            is_excused: self.lost.contains(&other),
+            covered_by: others().filter(|it| *it != other).map(|it| NAMES[it].to_owned()).collect(),
+            last_change: region.received.get(&other).copied(),
+        };
+        View {
+            now: self.now,
+            name: NAMES[at].to_owned(),
+            number: at as u16,
+            has_majority: true,
+            takes_traffic: !self.lost.contains(&at),
+            is_lost: self.lost.contains(&at),
+            last_request: region.last_write,
+            last_write: region.last_write,
+            origins: others().map(|other| (NAMES[other].to_owned(), origin(other))).collect(),
+        }
+    }
+
+    fn crash(&mut self, at: usize) {
+        self.down.insert(at);
+        self.regions[at] = Region::default();
+    }
+
+    fn run(&mut self, seconds: u32) -> &mut Self {
+        for _ in 0..10 * seconds {
+            self.now += STEP;
+            let running: Vec<usize> =
+                (0..self.regions.len()).filter(|at| !self.down.contains(at)).collect();
+            running.iter().for_each(|at| self.observe(*at));
+            running.iter().for_each(|at| self.exchange(*at));
+        }
+        self
+    }
+
+    fn observe(&mut self, at: usize) {
+        if self.writers.contains(&at) {
+            self.regions[at].last_write = Some(self.now);
+        }
+        for other in 0..self.regions.len() {
+            if self.links(at, other) {
+                self.regions[at].heard.insert(other, self.now);
+                if self.writers.contains(&other) {
+                    self.regions[at].received.insert(other, self.now);
+                }
+            }
+        }
+        let view = self.view(at);
+        match &mut self.regions[at].tracker {
+            Some(tracker) => tracker.observe(view),
+            none => *none = Some(Tracker::new(self.stale_wait, view)),
+        }
+    }
+
+    fn exchange(&mut self, at: usize) {
+        let mut reports = Reports { asked_at: self.now, ..Reports::default() };
+        for other in (0..self.regions.len()).filter(|other| self.links(at, *other)) {
+            let report = self.tracker(other).report(NAMES[at], self.now);
+            reports.origins.insert(NAMES[other].to_owned(), vec![report]);
+        }
+        let tracker = self.regions[at].tracker.as_mut().unwrap();
+        if tracker.needs_reports() {
+            tracker.receive(&reports);
+        }
+        for proof in tracker.wanted_proofs().iter().filter(|_| !self.has_backlog) {
+            tracker.proven(proof, self.now);
+        }
+    }
+
+    fn tracker(&self, at: usize) -> &Tracker {
+        self.regions[at].tracker.as_ref().unwrap()
+    }
+
+    /// A letter for each region: Current, Stale, Behind, or a dash while it is down.
+    fn states(&self) -> String {
+        let letter = |region: &Region| match region.tracker.as_ref().map(|it| it.currency) {
+            Some(Currency::Current) => 'C',
+            Some(Currency::MayBeStale) => 'S',
+            Some(Currency::CatchingUp) => 'B',
+            None => '-',
+        };
+        self.regions.iter().map(letter).collect()
+    }
+}
+
+#[test]
+fn a_restarted_region_waits_for_its_backlog_and_the_survivor_never_stops() {
+    let mut cluster = Cluster::new(2);
+    cluster.crash(0);
+    cluster.writers.insert(1);
+    assert_eq!(cluster.run(30).states(), "-C");
+    cluster.has_backlog = true;
+    cluster.down.clear();
+    assert_eq!(cluster.run(60).states(), "BC");
+    cluster.has_backlog = false;
+    assert_eq!(cluster.run(1).states(), "CC");
+    assert!(!cluster.tracker(0).needs_reports() && !cluster.tracker(1).needs_reports());
+}
+
+#[test]
+fn a_paused_region_waits_like_a_restarted_one() {
+    let mut cluster = Cluster::new(2);
+    cluster.down.insert(0);
+    cluster.run(3).has_backlog = true;
+    cluster.down.clear();
+    assert_eq!(cluster.run(1).states(), "BC");
+}
+
+#[test]
+fn after_a_partition_only_the_region_without_traffic_stops() {
+    for (writers, expected) in
+        [(vec![1], "BC"), (vec![0], "CB"), (vec![0, 1], "CC"), (vec![], "CC")]
+    {
+        let mut cluster = Cluster::new(2);
+        cluster.isolated.insert(0);
+        cluster.writers.extend(&writers);
+        assert_eq!(cluster.run(30).states(), "CC", "either could be the survivor");
+        let kept_serving =
+            [0, 1].map(|at| cluster.tracker(at).assessment().reported.has_kept_serving);
+        assert_eq!(kept_serving, [0, 1].map(|at| writers.contains(&at)));
+        cluster.has_backlog = true;
+        cluster.isolated.clear();
+        assert_eq!(cluster.run(30).states(), expected, "writers {writers:?}");
+    }
+}
+
+#[test]
+fn a_region_stops_if_its_traffic_left_during_the_partition() {
+    let mut cluster = Cluster::new(2);
+    cluster.isolated.insert(0);
+    cluster.writers.insert(0);
+    cluster.run(10).writers = [1].into();
+    cluster.run(30).has_backlog = true;
+    cluster.isolated.clear();
+    assert_eq!(cluster.run(1).states(), "BC");
+    assert!(!cluster.tracker(0).assessment().reported.has_kept_serving);
+}
+
+#[test]
+fn a_region_that_starts_alone_serves_after_the_wait_unless_it_needs_an_operator() {
+    for (stale_wait, expected) in [(Some(STALE_WAIT), "S-"), (None, "B-")] {
+        let mut cluster = Cluster::new(2);
+        cluster.stale_wait = stale_wait;
+        cluster.crash(0);
+        cluster.crash(1);
+        cluster.down.remove(&0);
+        assert_eq!(cluster.run(9).states(), "B-");
+        assert_eq!(cluster.run(2).states(), expected);
+        cluster.lost.insert(1);
+        assert_eq!(cluster.run(1).states(), "C-");
+    }
+}
+
+#[test]
+fn two_regions_that_cannot_catch_up_do_not_wait_for_each_other() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|at| cluster.crash(at));
+    cluster.down = [0].into();
+    cluster.has_backlog = true;
+    assert_eq!(cluster.run(11).states(), "-SB", "the older region is chosen");
+    cluster.has_backlog = false;
+    assert_eq!(cluster.run(1).states(), "-SS");
+    cluster.down.clear();
+    assert_eq!(cluster.run(1).states(), "CCC");
+}
+
+#[test]
+fn a_current_region_vouches_for_a_third_one_unless_that_wrote_meanwhile() {
+    for (writer, expected) in [(1, "CC-"), (2, "BC-")] {
+        let mut cluster = Cluster::new(3);
+        cluster.crash(0);
+        cluster.writers.insert(writer);
+        cluster.run(10).crash(2);
+        cluster.run(10).down.remove(&0);
+        assert_eq!(cluster.run(60).states(), expected, "writer {writer}");
+    }
+}
+
+#[test]
+fn the_writes_of_a_lost_region_are_awaited_from_the_survivor() {
+    let mut cluster = Cluster::new(3);
+    cluster.crash(0);
+    cluster.writers.insert(2);
+    cluster.run(10).crash(2);
+    cluster.down.remove(&0);
+    cluster.run(5).has_backlog = true;
+    cluster.lost.insert(2);
+    assert_eq!(cluster.run(5).states(), "BC-");
+    let relayed = WantedProof { origin: "b".to_owned(), needs_relays: true };
+    assert_eq!(cluster.tracker(0).wanted_proofs(), [relayed]);
+    cluster.has_backlog = false;
+    assert_eq!(cluster.run(1).states(), "CC-");
+}
+
+#[test]
+fn a_restarted_node_adopts_the_currency_of_a_peer_that_kept_running() {
+    let mut cluster = Cluster::new(2);
+    cluster.crash(1);
+    cluster.run(30);
+    let mut restarted = Tracker::new(Some(STALE_WAIT), cluster.view(0));
+    assert_eq!(restarted.currency, Currency::CatchingUp);
+    let peers = vec![cluster.tracker(0).report("a", cluster.now)];
+    let mut reports = Reports { asked_at: cluster.now - STEP, peers, ..Reports::default() };
+    restarted.receive(&reports);
+    assert_eq!(restarted.currency, Currency::CatchingUp, "the report precedes the restart");
+    reports.asked_at = cluster.now;
+    restarted.receive(&reports);
+    assert_eq!(restarted.assessment().reported, cluster.tracker(0).assessment().reported);
+}
+
+#[test]
+fn a_proof_that_began_before_an_interruption_closes_no_gap() {
+    let cluster = Cluster::new(2);
+    let mut tracker = Tracker::new(Some(STALE_WAIT), cluster.view(0));
+    let proof = tracker.wanted_proofs().remove(0);
+    tracker.proven(&proof, cluster.now - STEP);
+    assert_eq!(tracker.wanted_proofs(), [proof]);
+}

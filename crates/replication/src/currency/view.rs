@@ -1,0 +1,136 @@
+//! Collects what a node knows about its region and the others without asking another node.
+
+use super::rule::{Origin, View};
+use crate::context::Replication;
+use meridian_base::{GroupId, NodeId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{AutomaticLoss, GlobalState, RegionRecord, RegionStatus};
+use meridian_raft::Group;
+use meridian_replica::context::NodeContext;
+use meridian_replica::currency::{ABSENCE, origins_of};
+use meridian_runtime as rt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The origins of a region, each with the others that have every table which it shares with the region.
+type Coverage = BTreeMap<String, BTreeSet<String>>;
+
+/// Keeps the part of the view whose cost grows with the number of tables.
+#[derive(Default)]
+pub(super) struct Viewer {
+    cached: Option<(Arc<GlobalState>, Coverage)>,
+}
+
+impl Viewer {
+    /// `is_confirmed` tells whether the global state has been confirmed since the node's last interruption.
+    pub(super) fn view(&mut self, node: &Replication, is_confirmed: bool) -> View {
+        let global = node.control.global_state();
+        let own = node.regions.own();
+        self.cached.take_if(|(known, _)| !Arc::ptr_eq(known, &global));
+        let (_, coverage) =
+            self.cached.get_or_insert_with(|| (Arc::clone(&global), coverage(&global, own)));
+        let state = &node.regions.currency;
+        let since_start = |at: rt::Instant| at.saturating_duration_since(state.began);
+        let activity = node.items.currency.activity().clone();
+        let mut origins = BTreeMap::new();
+        for (name, covered_by) in coverage.iter() {
+            let Some(record) = global.regions().get(name) else { continue };
+            let origin = Origin {
+                number: record.id.number,
+                is_absent: global.nodes_of(name).all(|(id, _)| is_absent(node, id)),
+                is_reachable: global.nodes_of(name).any(|(id, _)| is_reachable(node, id)),
+                is_lost: record.status == RegionStatus::Lost,
+                is_excused: is_confirmed && is_excused(node, &global, name, record),
+                covered_by: covered_by.clone(),
+                last_change: activity.received.get(&record.id.number).copied().map(since_start),
+            };
+            origins.insert(name.clone(), origin);
+        }
+        let record = global.regions().get(own);
+        View {
+            now: state.now(),
+            name: own.to_owned(),
+            number: record.map_or(u16::MAX, |it| it.id.number),
+            has_majority: origins.is_empty()
+                || hears_majority(node, node.hosting.group(GroupId::Region)),
+            takes_traffic: record.is_some_and(|it| it.takes_traffic()),
+            is_lost: record.is_some_and(|it| it.status == RegionStatus::Lost),
+            last_request: activity.request.map(since_start),
+            last_write: activity.own_write.map(since_start),
+            origins,
+        }
+    }
+}
+
+fn coverage(global: &GlobalState, own: &str) -> Coverage {
+    let mut coverage = Coverage::new();
+    for (_, table, _) in global.tables_of(own) {
+        let origins: Vec<&String> = origins_of(table, own).collect();
+        for origin in &origins {
+            match coverage.get_mut(*origin) {
+                Some(covering) => covering.retain(|other| origins.contains(&other)),
+                None => {
+                    let others = origins.iter().filter(|other| *other != origin);
+                    coverage.insert((*origin).clone(), others.copied().cloned().collect());
+                }
+            }
+        }
+    }
+    coverage
+}
+
+fn is_absent(node: &Replication, peer: NodeId) -> bool {
+    let link = node.peers.link(peer);
+    let silent = link.silent.unwrap_or_else(|| node.regions.currency.now());
+    silent > ABSENCE || link.disconnected.is_some_and(|time| time > ABSENCE)
+}
+
+pub(super) fn is_reachable(node: &Replication, peer: NodeId) -> bool {
+    let link = node.peers.link(peer);
+    link.connected && link.silent.is_some_and(|silent| silent <= ABSENCE)
+}
+
+fn hears_majority(node: &Replication, group: Option<Group>) -> bool {
+    let voters = group.map(|group| group.status().voters).unwrap_or_default();
+    let is_heard = |id: &&NodeId| {
+        **id == node.id() || node.peers.link(**id).silent.is_some() && !is_absent(node, **id)
+    };
+    2 * voters.iter().filter(is_heard).count() > voters.len()
+}
+
+/// Whether a region is known to accept no writes.
+fn is_excused(node: &Replication, global: &GlobalState, name: &str, record: &RegionRecord) -> bool {
+    match record.status {
+        RegionStatus::Lost => !may_be_unilateral(node, global, record),
+        // A majority that this node does not hear could have reactivated it.
+        RegionStatus::Evacuated => {
+            !global.handover_sources(node.regions.own()).contains(name)
+                && hears_majority(node, node.hosting.global())
+        }
+        RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => false,
+    }
+}
+
+/// Whether a single region, which may be the isolated one, can have marked a region Lost.
+fn may_be_unilateral(node: &Replication, global: &GlobalState, record: &RegionRecord) -> bool {
+    if global.feature_level().allows(Feature::AutomaticLosses) {
+        return record.automatic_loss == Some(AutomaticLoss::OneRegion);
+    }
+    let voters = node.hosting.global().map(|group| group.status().voters).unwrap_or_default();
+    is_lost_automatically(node, global, record) && global.has_majority_in_one_region(&voters)
+}
+
+/// Whether a region is out of service because of the `auto` policy. A cluster that does not record this yet must assume
+/// it wherever that policy applies.
+pub fn is_lost_automatically(
+    node: &NodeContext,
+    global: &GlobalState,
+    record: &RegionRecord,
+) -> bool {
+    if global.feature_level().allows(Feature::AutomaticLosses) {
+        return record.automatic_loss.is_some();
+    }
+    node.options.auto_fail_ms.is_some()
+        && matches!(record.status, RegionStatus::Lost | RegionStatus::Recovering)
+        && record.handover.evacuated_to.is_none()
+}

@@ -1,0 +1,162 @@
+//! The rules that keep traffic away from a region which lacks its writes, by what the nodes report.
+//!
+//! # Invariants
+//!
+//! - An automatic decision never moves traffic from a region that serves it to one that lacks its writes.
+//! - A failover passes over a stale region only with a notice about it, so the routers of a group agree.
+//! - A region whose nodes report nothing counts as current, because earlier releases always serve.
+//!
+//! Tested by `region_selector/tests/currency.rs`.
+
+use super::{Reason, RegionSelector, Status};
+use meridian_control::health::{Currency, ProbeCurrency};
+use meridian_runtime as rt;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// By how much a region's report of a gap follows the first write that it may have missed.
+const GAP_DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// What the router knows about the currency of one region.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Known {
+    currency: Currency,
+    has_kept_serving: bool,
+    /// Since when it has reported that it may lack the writes of each other region.
+    gaps: BTreeMap<String, Duration>,
+    /// Since when it has been catching up.
+    behind_since: Option<Duration>,
+    /// When this router last sent it a write.
+    last_write: Option<Duration>,
+    /// Since when this router has been sending it writes without a pause of [`GAP_DELAY_MAX`].
+    writing_since: Duration,
+}
+
+impl RegionSelector {
+    /// Takes the reports of a region's healthy nodes. A node can be behind its region, so the best report counts.
+    pub fn currency_reported(&mut self, at: usize, now: Duration, reports: &[ProbeCurrency]) {
+        let Some(best) = reports.iter().min_by_key(|it| (it.currency, it.gaps.len())) else {
+            return;
+        };
+        if rt::is_planted(rt::Planted::StaleRegionServes) {
+            return;
+        }
+        let known = &mut self.regions[at].currency;
+        known.currency = best.currency;
+        known.has_kept_serving = reports.iter().any(|report| report.has_kept_serving);
+        known.behind_since =
+            if best.currency.serves() { None } else { known.behind_since.or(Some(now)) };
+        known.gaps.retain(|origin, _| best.gaps.contains(origin));
+        for origin in &best.gaps {
+            known.gaps.entry(origin.clone()).or_insert(now);
+        }
+    }
+
+    /// The router last sent a write to the region at this time.
+    pub fn wrote(&mut self, at: usize, time: Duration) {
+        let known = &mut self.regions[at].currency;
+        if known.last_write.is_none_or(|last| time > last + GAP_DELAY_MAX) {
+            known.writing_since = time;
+        }
+        known.last_write = Some(time);
+    }
+
+    pub fn currency(&self, at: usize) -> Currency {
+        self.regions[at].currency.currency
+    }
+
+    /// Whether a region refuses routed writes and strong reads until it has caught up.
+    pub fn is_behind(&self, at: usize) -> bool {
+        !self.currency(at).serves()
+    }
+
+    /// Whether the current region has been catching up for so long that held requests would soon time out.
+    pub(super) fn stays_behind(&self, now: Duration) -> bool {
+        let since = self.regions[self.current].currency.behind_since;
+        since.is_some_and(|since| now >= since + self.policy.catch_up_grace)
+    }
+
+    /// Whether a router that has just started is still waiting for its region to catch up.
+    pub fn is_starting(&self, now: Duration) -> bool {
+        !self.has_served && self.is_behind(self.current) && !self.stays_behind(now)
+    }
+
+    pub(super) fn note_service(&mut self, now: Duration) {
+        self.has_served |= self.responds(self.current, now) && !self.is_behind(self.current);
+    }
+
+    fn gap_since(&self, at: usize, origin: usize) -> Option<Duration> {
+        self.regions[at].currency.gaps.get(&self.regions[origin].name).copied()
+    }
+
+    /// Whether a region may lack writes of the current one that are older than the usual lag.
+    pub(super) fn has_gap(&self, at: usize) -> bool {
+        self.gap_since(at, self.current).is_some()
+    }
+
+    /// Orders the targets of a failover, the best first. Every survivor reports a gap soon after a failure, so only one
+    /// that was reported while the current region still responded counts.
+    pub(super) fn staleness(&self, at: usize) -> (Currency, bool) {
+        let last_ok = self.regions[self.current].last_ok;
+        let was_cut_off =
+            self.gap_since(at, self.current).is_some_and(|since| Some(since) <= last_ok);
+        (self.currency(at), was_cut_off)
+    }
+
+    /// Whether the traffic must not go to a region, because that lacks its writes and the current region still serves it.
+    /// This overrules the `auto` policy and the notices of other routers, but never an operator.
+    pub fn keeps_traffic_from(&self, to: usize, now: Duration) -> bool {
+        let current = &self.regions[self.current];
+        let is_automatic = current.record.as_ref().is_some_and(|record| record.is_automatic);
+        let serves = self.responds(self.current, now)
+            && !self.is_behind(self.current)
+            && (is_automatic || self.refuses(self.current).is_none());
+        if !serves || to == self.current || rt::is_planted(rt::Planted::RouterFollowsAutomaticLoss)
+        {
+            return false;
+        }
+        let known = &current.currency;
+        let gap_and_write = self.gap_since(to, self.current).zip(known.last_write);
+        if current.is_left() {
+            // The group writes elsewhere. A router that is idle, or has just resumed, must not begin to write here.
+            let is_busy = |write: Duration| {
+                now <= write + GAP_DELAY_MAX && known.writing_since + GAP_DELAY_MAX <= write
+            };
+            return !current.is_rebuilt && gap_and_write.is_some_and(|(_, write)| is_busy(write));
+        }
+        let lacks_writes =
+            gap_and_write.is_some_and(|(since, write)| write + GAP_DELAY_MAX >= since);
+        is_automatic && (known.has_kept_serving || lacks_writes)
+    }
+
+    /// The region that takes over when the current one cannot serve.
+    pub(super) fn failover_target(&self, reason: Reason, now: Duration) -> Option<usize> {
+        let next = self.next(now);
+        // An evacuation has proven that its target has the writes.
+        if matches!(reason, Reason::Recorded(Status::Evacuated | Status::Recovering))
+            && next.is_some()
+            && next == self.evacuation_target(self.current)
+        {
+            return next;
+        }
+        // The router that issued the notice has chosen for the group.
+        let is_followed = self.policy.follow_routers && self.is_under_notice(self.current);
+        // A router that has just started would write to the wrong region while it waits until another is proven.
+        let unproven = self.unproven_target(now).filter(|_| matches!(reason, Reason::Recorded(_)));
+        let usable = next.or(unproven).into_iter().chain(self.usable(now));
+        let candidates = usable.chain(self.last_resort(self.regions.len(), now));
+        let best = candidates.min_by_key(|at| (!is_followed).then(|| self.staleness(*at)))?;
+        let is_worse = reason == Reason::Behind && self.is_behind(best);
+        (!is_worse && !self.keeps_traffic_from(best, now)).then_some(best)
+    }
+
+    /// The usable regions that a failover to `to` passes over because they are more stale.
+    pub(super) fn stale_before(&self, to: usize, now: Duration) -> Vec<usize> {
+        let is_passed = |at: &usize| {
+            let precedes =
+                self.regions[to].abandoned.is_some() || self.preceding(to).any(|it| it == *at);
+            precedes && self.staleness(*at) > self.staleness(to)
+        };
+        self.usable(now).filter(is_passed).collect()
+    }
+}

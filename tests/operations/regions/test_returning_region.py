@@ -1,0 +1,98 @@
+"""A region that restarts after its traffic has left, with a router that restarts beside it."""
+
+import contextlib
+import json
+import urllib.request
+
+import pytest
+
+from support.links import DirectLinks, Nodes
+from support.meridian import Failed, call, create_table, get, insist, put, until
+
+EAST, WEST = "east", "west"
+# The backlog of the outage then takes ten seconds.
+SLOW_LINK = ("--bytes-per-s", "1000000", "--for", "5m")
+INCREMENT = {
+    "TableName": "stock",
+    "Key": {"id": {"S": "counter"}},
+    "UpdateExpression": "ADD n :one",
+    "ExpressionAttributeValues": {":one": {"N": "1"}},
+    "ReturnValues": "ALL_NEW",
+}
+
+
+@pytest.fixture
+def nodes(program, folder):
+    """One node in each region, and the global table `stock`."""
+    nodes = Nodes(program, folder, DirectLinks(), [EAST, WEST])
+    for node in nodes.ports:
+        configure(nodes, node, "allow_faults = true\nstale_wait_ms = 3000")
+    nodes.found()
+    create_table(nodes.endpoint(1), "stock")
+    nodes.add_replicas("stock", [WEST])
+    yield nodes
+    nodes.stop()
+
+
+def configure(nodes, node, settings):
+    with open(f"{nodes.folder}/{node}.toml", "a") as config:
+        config.write(f"{settings}\n")
+
+
+def increment(endpoint, ask=insist):
+    return int(ask(endpoint, "UpdateItem", INCREMENT)["Attributes"]["n"]["N"])
+
+
+def currency(nodes, node):
+    with urllib.request.urlopen(f"{nodes.endpoint(node)}/health/ready", timeout=10) as response:
+        members = response.headers["x-meridian-health"].split(", ")
+    return next(member for member in members if member.startswith("currency=")).removeprefix("currency=")
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_router_that_returns_with_its_region_loses_no_update(nodes):
+    increment(nodes.endpoint(1))
+    nodes.command(2, "fault", "start", "bandwidth", "--region", WEST, "--peer-region", EAST, *SLOW_LINK)
+    nodes.lose(1)
+    for number in range(100):
+        put(nodes.endpoint(2), "stock", f"backlog{number}", size=100_000, ask=insist)
+    last = max(increment(nodes.endpoint(2)) for _ in range(50))
+
+    nodes.start(1)
+    until("the node is ready", lambda: nodes.is_ready(1))
+    assert currency(nodes, 1) == "catching-up"
+    with contextlib.ExitStack() as stack:
+        router = nodes.start_router(stack, leave_after_ms=3000)
+        assert increment(router) > last
+        until("the region has caught up", lambda: get(f"{nodes.endpoint(1)}/health/region"))
+        assert increment(router) > last + 1
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_region_that_starts_alone_reports_that_it_may_be_stale(nodes):
+    nodes.stop()
+    nodes.start(1)
+    with contextlib.ExitStack() as stack:
+        assert increment(nodes.start_router(stack)) >= 1
+    assert currency(nodes, 1) == "may-be-stale"
+    (finding,) = json.loads(nodes.command(1, "status"))["currency"]
+    assert (finding["state"], finding["unreachable"]) == ("may-be-stale", [WEST])
+
+    nodes.start(2)
+    until("both regions are current", lambda: currency(nodes, 1) == currency(nodes, 2) == "current")
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_region_can_wait_for_an_operator_instead(nodes):
+    nodes.stop()
+    configure(nodes, 1, 'stale_region_policy = "wait"')
+    nodes.start(1)
+    with contextlib.ExitStack() as stack:
+        router = nodes.start_router(stack)
+        # Each attempt is held for longer than `stale_wait_ms`.
+        for _ in range(2):
+            with pytest.raises(Failed, match="ServiceUnavailable"):
+                increment(router, ask=call)
+        until("the operator gives it up", lambda: nodes.command(1, "region", "fail", WEST, "--without-majority"))
+        assert increment(router) == 1
+        assert currency(nodes, 1) == "current"
