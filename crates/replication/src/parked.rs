@@ -171,6 +171,9 @@ impl Replication {
     /// The changes that are parked between the regions that respond, the last to be due first.
     #[boxed]
     pub(crate) async fn parked_changes(&self) -> Vec<ParkedChanges> {
+        if rt::is_planted(rt::Planted::ParkedChangeAcknowledged) {
+            return Vec::new();
+        }
         let global = self.control.global_state();
         let targets = global.regions().keys().filter(|name| self.region_answers(name));
         let statuses = targets.map(|name| async move { (name, self.standing_of(name).await) });

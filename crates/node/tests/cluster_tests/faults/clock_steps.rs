@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::accounts::{TABLES, add, balance, create, send, succeeds};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, RewindCall};
 use meridian_admin::types::{ClusterStatus, Lags, RewindRequest, TableFindingKind};
@@ -293,6 +294,43 @@ async fn the_backup_of_a_deleted_table_has_the_writes_that_are_ahead() {
     stepped.set_recovery(TABLE, false).await;
     eventually("it is gone", async || node.table(TABLE).is_none()).await;
     stepped.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_that_sleeps_during_the_correction_is_marked_too() {
+    let stepped = Stepped::start(FeatureLevel::LATEST, 1).await;
+    let node = stepped.cluster.node(1);
+    stepped.set_recovery(TABLE, true).await;
+    stepped.await_restorable(TABLE, 1).await;
+    stepped.set_ahead(HOUR_MS).await;
+    stepped.deposit(1).await;
+    fall_asleep([node]).await;
+    stepped.set_ahead(0).await;
+    let table = node.table(TABLE).unwrap().id;
+    eventually("the period is recorded", async || {
+        node.ambiguous_period(None, table, node.now_ms()).await.is_ok_and(|it| it.is_some())
+    })
+    .await;
+    stepped.cluster.stop().await;
+}
+
+/// Two regions cannot tell whose clock is wrong.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_writes_do_not_postpone_the_parked_ones_of_a_region_that_stays_ahead() {
+    let cluster = Cluster::start_with(2, |options| {
+        let ahead_ms = Arc::new(AtomicU64::new(if options.node.0 == 1 { 4_000 } else { 0 }));
+        options.clock = Arc::new(SteppedClock { wall: Arc::clone(&options.clock), ahead_ms });
+    });
+    let cluster = cluster.await;
+    create(&cluster, 2, &[TABLE]).await;
+    assert!(cluster.node(1).now_ms() > cluster.node(2).now_ms() + 3_000);
+    eventually("a write arrives", async || {
+        succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, "a"))).await;
+        rt::sleep(Duration::from_millis(500)).await;
+        balance(&cluster, 2, TABLE, "a").await.is_some()
+    })
+    .await;
+    cluster.stop().await;
 }
 
 /// Follows `docs/operations/clocks.md`.
