@@ -8,7 +8,7 @@
 
 use super::catch_up;
 use super::rule::Tracker;
-use super::view::Viewer;
+use super::view::{Viewer, hears_majority};
 use crate::context::Replication;
 use meridian_control::health::Currency;
 use meridian_replica::control::freshness::Freshness;
@@ -36,9 +36,14 @@ async fn observe(node: &Replication) {
     let mut viewer = Viewer::default();
     let mut announced = None;
     loop {
+        // A majority that this node does not hear can return a Lost or Evacuated region to service.
+        let hears_global = hears_majority(node, node.hosting.global());
+        if !hears_global {
+            *state.confirmed_at.lock().expect("no holder panics") = None;
+        }
         let is_confirmed = state.is_confirmed();
         let view = viewer.view(node, is_confirmed);
-        if !is_confirmed && !view.origins.is_empty() {
+        if hears_global && !is_confirmed && !view.origins.is_empty() {
             state.needs_confirmation.notify_one();
         }
         let (assessment, has_majority) = {

@@ -32,6 +32,8 @@ pub struct Origin {
     pub number: u16,
     /// None of its nodes has been heard for [`ABSENCE`].
     pub is_absent: bool,
+    /// At least half of its nodes have not been heard for [`ABSENCE`], so it may be missing writes.
+    pub is_mostly_absent: bool,
     /// A node of it is connected and is heard.
     pub is_reachable: bool,
     pub is_lost: bool,
@@ -179,9 +181,14 @@ impl Tracker {
         self.kept_serving_at = None;
     }
 
+    /// Whether the node has been paused since its last view.
+    pub fn is_expired(&self, now: Duration) -> bool {
+        now > self.view.now + ABSENCE
+    }
+
     /// Takes the node's latest view. It must be called more often than once in [`ABSENCE`].
     pub fn observe(&mut self, view: View) {
-        let was_paused = view.now > self.view.now + ABSENCE;
+        let was_paused = self.is_expired(view.now);
         self.view = view;
         self.gaps.retain(|name, _| self.view.origins.contains_key(name));
         self.absences.retain(|name, _| self.view.origins.contains_key(name));
@@ -200,8 +207,10 @@ impl Tracker {
 
     fn open_gaps(&mut self) {
         let now = self.view.now;
-        for (name, _) in self.view.origins.iter().filter(|(_, origin)| origin.is_absent) {
+        for (name, _) in self.view.origins.iter().filter(|(_, origin)| origin.is_mostly_absent) {
             self.absences.entry(name.clone()).or_insert(now);
+        }
+        for (name, _) in self.view.origins.iter().filter(|(_, origin)| origin.is_absent) {
             let gap = self.gaps.entry(name.clone()).or_insert(Gap::new(now));
             gap.renewed_at = now;
             if self.currency.serves() {
@@ -338,13 +347,14 @@ impl Tracker {
     }
 
     fn end_absence(&mut self, name: &str, reports: &[CurrencyReport], asked_at: Duration) {
-        let is_reachable = self.view.origins.get(name).is_some_and(|origin| origin.is_reachable);
+        let origin = self.view.origins.get(name);
+        let is_back = origin.is_some_and(|origin| origin.is_reachable && !origin.is_mostly_absent);
         let is_recent = self.gaps.get(name).is_none_or(|gap| asked_at >= gap.renewed_at);
         let missed = self.missed_by(name);
         let has_caught_up = |report: &CurrencyReport| {
             report.currency.serves() && missed.keys().all(|it| !report.gaps.contains_key(it))
         };
-        if is_reachable && is_recent && reports.iter().any(has_caught_up) {
+        if is_back && is_recent && reports.iter().any(has_caught_up) {
             self.absences.remove(name);
         }
     }
@@ -463,6 +473,12 @@ impl Tracker {
         }
     }
 
+    /// A region whose clients have left during a gap must not attract those of a router that starts later.
+    fn has_lost_its_clients(&self) -> bool {
+        let mut open_gaps = self.open_gap_names().map(|name| &self.gaps[name]).peekable();
+        open_gaps.peek().is_some() && !open_gaps.any(Gap::has_kept_serving)
+    }
+
     pub fn assessment(&self) -> Assessment {
         let excused = self.view.origins.iter().filter(|(_, origin)| origin.is_excused);
         let lagging =
@@ -476,7 +492,7 @@ impl Tracker {
             reported: ProbeCurrency {
                 currency: self.currency,
                 gaps: self.gaps.keys().cloned().collect(),
-                has_kept_serving: self.kept_serving_at.is_some(),
+                has_kept_serving: self.kept_serving_at.is_some() && !self.has_lost_its_clients(),
             },
             awaited,
             excused: excused.map(|(name, _)| name.clone()).collect(),

@@ -39,14 +39,16 @@ impl CurrencyState {
         self.tracker.lock().expect("no holder panics")
     }
 
-    /// Whether the global state has been confirmed since the last interruption.
+    /// Whether the global state has been confirmed since the last interruption, and since the node last heard no majority of
+    /// the global group.
     pub(super) fn is_confirmed(&self) -> bool {
         let confirmed_at = *self.confirmed_at.lock().expect("no holder panics");
         self.tracker().as_ref().is_some_and(|it| confirmed_at >= Some(it.interrupted_at()))
     }
 
-    /// The response to `RegionsRequest::Currency`.
+    /// The response to `RegionsRequest::Currency`. A node that has not yet noticed its own pause gives none.
     pub(crate) fn report(&self, asker: &str) -> Option<CurrencyReport> {
-        Some(self.tracker().as_ref()?.report(asker, self.now()))
+        let now = self.now();
+        Some(self.tracker().as_ref().filter(|it| !it.is_expired(now))?.report(asker, now))
     }
 }

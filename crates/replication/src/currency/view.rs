@@ -22,7 +22,7 @@ pub(super) struct Viewer {
 }
 
 impl Viewer {
-    /// `is_confirmed` tells whether the global state has been confirmed since the node's last interruption.
+    /// `is_confirmed` tells whether the global state can be trusted to be recent.
     pub(super) fn view(&mut self, node: &Replication, is_confirmed: bool) -> View {
         let global = node.control.global_state();
         let own = node.regions.own();
@@ -35,9 +35,12 @@ impl Viewer {
         let mut origins = BTreeMap::new();
         for (name, covered_by) in coverage.iter() {
             let Some(record) = global.regions().get(name) else { continue };
+            let nodes = global.nodes_of(name).count();
+            let absent = global.nodes_of(name).filter(|(id, _)| is_absent(node, *id)).count();
             let origin = Origin {
                 number: record.id.number,
-                is_absent: global.nodes_of(name).all(|(id, _)| is_absent(node, id)),
+                is_absent: absent == nodes,
+                is_mostly_absent: 2 * absent >= nodes,
                 is_reachable: global.nodes_of(name).any(|(id, _)| is_reachable(node, id)),
                 is_lost: record.status == RegionStatus::Lost,
                 is_excused: is_confirmed && is_excused(node, &global, name, record),
@@ -90,7 +93,7 @@ pub(super) fn is_reachable(node: &Replication, peer: NodeId) -> bool {
     link.connected && link.silent.is_some_and(|silent| silent <= ABSENCE)
 }
 
-fn hears_majority(node: &Replication, group: Option<Group>) -> bool {
+pub(super) fn hears_majority(node: &Replication, group: Option<Group>) -> bool {
     let voters = group.map(|group| group.status().voters).unwrap_or_default();
     let is_heard = |id: &&NodeId| {
         **id == node.id() || node.peers.link(**id).silent.is_some() && !is_absent(node, **id)
@@ -102,11 +105,7 @@ fn hears_majority(node: &Replication, group: Option<Group>) -> bool {
 fn is_excused(node: &Replication, global: &GlobalState, name: &str, record: &RegionRecord) -> bool {
     match record.status {
         RegionStatus::Lost => !may_be_unilateral(node, global, record),
-        // A majority that this node does not hear could have reactivated it.
-        RegionStatus::Evacuated => {
-            !global.handover_sources(node.regions.own()).contains(name)
-                && hears_majority(node, node.hosting.global())
-        }
+        RegionStatus::Evacuated => !global.handover_sources(node.regions.own()).contains(name),
         RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => false,
     }
 }
@@ -121,7 +120,7 @@ fn may_be_unilateral(node: &Replication, global: &GlobalState, record: &RegionRe
 }
 
 /// Whether a region is out of service because of the `auto` policy. A cluster that does not record this yet must assume
-/// it wherever that policy applies.
+/// it wherever that policy applies, and while a drill has taken another region out of service as a possible standby.
 pub fn is_lost_automatically(
     node: &NodeContext,
     global: &GlobalState,
@@ -130,7 +129,12 @@ pub fn is_lost_automatically(
     if global.feature_level().allows(Feature::AutomaticLosses) {
         return record.automatic_loss.is_some();
     }
-    node.options.auto_fail_ms.is_some()
+    let claims = global.drills().lease.iter().flat_map(|lease| &lease.claims.regions);
+    let mut disrupted =
+        claims.filter(|(_, claim)| claim.disrupted).map(|(name, _)| name).peekable();
+    let is_other = |name: &String| global.regions().get(name).is_some_and(|it| it.id != record.id);
+    let has_standby = disrupted.peek().is_some() && disrupted.all(is_other);
+    (node.options.auto_fail_ms.is_some() || has_standby)
         && matches!(record.status, RegionStatus::Lost | RegionStatus::Recovering)
         && record.handover.evacuated_to.is_none()
 }

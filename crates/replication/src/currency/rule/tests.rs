@@ -20,6 +20,7 @@ struct Cluster {
     stale_wait: Option<Duration>,
     down: BTreeSet<usize>,
     isolated: BTreeSet<usize>,
+    without_majority: BTreeSet<usize>,
     lost: BTreeSet<usize>,
     writers: BTreeSet<usize>,
     /// While it is set, no proof succeeds.
@@ -34,6 +35,7 @@ impl Cluster {
             stale_wait: Some(STALE_WAIT),
             down: BTreeSet::new(),
             isolated: BTreeSet::new(),
+            without_majority: BTreeSet::new(),
             lost: BTreeSet::new(),
             writers: BTreeSet::new(),
             has_backlog: false,
@@ -51,9 +53,13 @@ impl Cluster {
     fn view(&self, at: usize) -> View {
         let region = &self.regions[at];
         let others = || (0..self.regions.len()).filter(|other| *other != at);
+        let is_absent = |other: usize| {
+            self.now > region.heard.get(&other).copied().unwrap_or_default() + ABSENCE
+        };
         let origin = |other: usize| Origin {
             number: other as u16,
-            is_absent: self.now > region.heard.get(&other).copied().unwrap_or_default() + ABSENCE,
+            is_absent: is_absent(other),
+            is_mostly_absent: is_absent(other) || self.without_majority.contains(&other),
             is_reachable: self.links(at, other),
             is_lost: self.lost.contains(&other),
             is_excused: self.lost.contains(&other),
@@ -64,7 +70,7 @@ impl Cluster {
             now: self.now,
             name: NAMES[at].to_owned(),
             number: at as u16,
-            has_majority: true,
+            has_majority: !self.without_majority.contains(&at),
             takes_traffic: !self.lost.contains(&at),
             is_lost: self.lost.contains(&at),
             last_request: region.last_write,
@@ -271,4 +277,26 @@ fn a_proof_that_began_before_an_interruption_closes_no_gap() {
     let proof = tracker.wanted_proofs().remove(0);
     tracker.proven(&proof, cluster.now - STEP);
     assert_eq!(tracker.wanted_proofs(), [proof]);
+}
+
+#[test]
+fn a_region_that_lost_only_its_majority_awaits_the_writes_that_a_third_region_has_seen() {
+    let mut cluster = Cluster::new(3);
+    cluster.without_majority.insert(0);
+    cluster.writers.insert(1);
+    cluster.run(20).crash(1);
+    cluster.run(5).without_majority.clear();
+    assert_eq!(cluster.run(30).states(), "B-C");
+    cluster.lost.insert(1);
+    assert_eq!(cluster.run(1).states(), "C-C");
+}
+
+#[test]
+fn an_isolated_region_reports_that_it_kept_serving_only_while_it_has_clients() {
+    let mut cluster = Cluster::new(2);
+    cluster.isolated.insert(0);
+    cluster.writers.insert(0);
+    assert!(cluster.run(20).tracker(0).assessment().reported.has_kept_serving);
+    cluster.writers.clear();
+    assert!(!cluster.run(11).tracker(0).assessment().reported.has_kept_serving);
 }

@@ -146,7 +146,10 @@ impl RegionSelector {
         let usable = next.or(unproven).into_iter().chain(self.usable(now));
         let candidates = usable.chain(self.last_resort(self.regions.len(), now));
         let best = candidates.min_by_key(|at| (!is_followed).then(|| self.staleness(*at)))?;
-        let is_worse = reason == Reason::Behind && self.is_behind(best);
+        let last_write = self.regions[self.current].currency.last_write;
+        let lacks_writes =
+            self.gap_since(best, self.current).is_some_and(|it| last_write > Some(it));
+        let is_worse = reason == Reason::Behind && (self.is_behind(best) || lacks_writes);
         (!is_worse && !self.keeps_traffic_from(best, now)).then_some(best)
     }
 

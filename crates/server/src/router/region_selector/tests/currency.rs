@@ -122,3 +122,14 @@ fn a_router_that_is_writing_follows_a_notice_only_once_the_target_has_its_writes
     assert_eq!(busy.hear(&cut_off).run(8_000, "abc").choice.current(), 0);
     assert_eq!(busy.currency(1, Currency::Current, "").run(8_100, "abc").choice.current(), 1);
 }
+
+#[test]
+fn traffic_waits_for_its_region_if_the_alternative_lacks_its_writes() {
+    let mut s = Script::settled(true);
+    s.currency(1, Currency::Current, "a").currency(2, Currency::Current, "a").run(9_000, "abc");
+    s.choice.wrote(0, ms(9_000));
+    s.currency(0, Currency::CatchingUp, "bc").run(30_000, "abc");
+    assert_eq!(s.moves, []);
+    s.currency(1, Currency::Current, "").run(31_000, "abc");
+    assert_eq!(s.choice.current(), 1);
+}
