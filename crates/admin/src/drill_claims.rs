@@ -30,7 +30,7 @@ pub struct ChangedByOthers(pub RegionSummary);
 
 fn left_alone(RegionSummary { name, state, epoch }: &RegionSummary) -> String {
     let text = format!(
-        "{name} was changed by someone else during the drill and is left alone: it is {state} at epoch {epoch}"
+        "{name} was changed by an operator or by the cluster during the drill, and is left alone: it is {state} at epoch {epoch}"
     );
     match state {
         RegionState::Active => text,
