@@ -192,16 +192,6 @@ fn former_write_regions_match_their_samples() {
     cluster.done(command.clone());
     cluster.done(complete(&cluster));
     assert_eq!(former(&cluster), "b");
-    /*GEN*/
-    {
-        use crate::stored::Stored;
-        let mut a = command.encode();
-        a.push(10);
-        std::fs::write("samples/former-write-regions-command-1.bin", a).unwrap();
-        let mut a = cluster.state.encode();
-        a.push(10);
-        std::fs::write("samples/former-write-regions-state-3.bin", a).unwrap();
-    } /*END*/
     let sample = include_bytes!("../../samples/former-write-regions-command-1.bin");
     check("former-write-regions-command-1", sample, &[command]);
     let sample = include_bytes!("../../samples/former-write-regions-state-3.bin");
