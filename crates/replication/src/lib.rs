@@ -33,6 +33,7 @@ pub mod paused;
 pub mod progress;
 pub mod receive;
 pub mod regions;
+mod rejected_batches;
 pub mod replication_status;
 pub mod replicator;
 mod rpo_peers;

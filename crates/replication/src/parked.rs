@@ -5,14 +5,14 @@
 //! - A batch is acknowledged only when all its changes are merged. Every proof that rests on acknowledged positions
 //!   therefore waits for parked changes. The checks here only explain that wait, and keep a timeout from overriding it.
 //!
-//! Tested below, by `cluster_tests/faults/clock_steps.rs` of `meridian-node`, and by the simulation's `clock-steps`.
+//! Tested by `cluster_tests/faults/clock_steps.rs` of `meridian-node`, and by the simulation's `clock-steps`.
 
 use crate::context::Replication;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Dropped, TableState};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
-use meridian_base::{PartitionId, TableId, boxed};
+use meridian_base::{TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
@@ -22,57 +22,13 @@ use meridian_partition::first_parked;
 use meridian_replica::errors::refused;
 use meridian_replica::messages::regions::ParkedStatus;
 use meridian_runtime as rt;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// How long the receiver holds a batch before it rejects it. A longer silence would make the origin's changes late.
 const HOLD_MAX: Duration = Duration::from_secs(1);
-/// How long a rejected batch is still reported after it is due, while its sender repeats it.
-const RESEND_MS_MAX: u64 = 3_000;
 /// A planned move waits for changes that are due within this time, and is otherwise refused.
 const MOVE_WAIT_MS_MAX: u64 = 5_000;
-
-/// A table, the number of the sending region, and the sending partition.
-type SenderId = (TableId, u16, PartitionId);
-
-#[derive(Clone, Copy)]
-struct RejectedBatch {
-    due_ms: u64,
-    delay_ms: u64,
-}
-
-/// The batch that this node has last rejected for each sender.
-#[derive(Default)]
-pub struct RejectedBatches(Mutex<BTreeMap<SenderId, RejectedBatch>>);
-
-impl RejectedBatches {
-    fn current(&self, now_ms: u64) -> MutexGuard<'_, BTreeMap<SenderId, RejectedBatch>> {
-        let mut batches = self.0.lock().expect("no holder panics");
-        batches.retain(|_, batch| now_ms < batch.due_ms.saturating_add(RESEND_MS_MAX));
-        batches
-    }
-
-    fn record(&self, sender: SenderId, due_ms: u64, now_ms: u64) {
-        let mut batches = self.current(now_ms);
-        let mut delay_ms = due_ms.saturating_sub(now_ms);
-        if let Some(earlier) = batches.get(&sender).filter(|earlier| earlier.due_ms > now_ms) {
-            delay_ms = delay_ms.max(earlier.delay_ms);
-        }
-        batches.insert(sender, RejectedBatch { due_ms, delay_ms });
-    }
-
-    fn list(&self, now_ms: u64) -> Vec<ParkedStatus> {
-        let status = |((table, origin, _), batch): (&SenderId, &RejectedBatch)| ParkedStatus {
-            table: table.0,
-            origin: *origin,
-            delay_ms: batch.delay_ms,
-            remaining_ms: batch.due_ms.saturating_sub(now_ms),
-        };
-        self.current(now_ms).iter().map(status).collect()
-    }
-}
 
 /// The changes of a table that one region cannot deliver to another yet.
 #[derive(Debug, Clone)]
@@ -243,23 +199,5 @@ impl Replication {
             "the removal of a replica was forced; its writes that are ahead of the clock are lost"
         );
         Ok(Some(Dropped { table: name.to_owned(), status: TableState::Deleting }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rejected_batch_keeps_its_whole_delay_until_it_is_resent() {
-        let batches = RejectedBatches::default();
-        let sender = (TableId(1), 2, PartitionId(16));
-        let reported =
-            |now_ms| batches.list(now_ms).first().map(|it| (it.delay_ms, it.remaining_ms));
-        batches.record(sender, 60_000, 10_000);
-        batches.record(sender, 60_000, 40_000);
-        assert_eq!(reported(50_000), Some((50_000, 10_000)));
-        assert_eq!(reported(61_000), Some((50_000, 0)));
-        assert_eq!(reported(60_000 + RESEND_MS_MAX), None);
     }
 }

@@ -11,9 +11,9 @@
 use crate::announcements::Announcements;
 use crate::currency::state::CurrencyState;
 use crate::executions::Executions;
-use crate::parked::RejectedBatches;
 use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
+use crate::rejected_batches::RejectedBatches;
 use crate::sleep::remote_partitions::Rosters;
 use async_trait::async_trait;
 use meridian_admin::backend::AdminError;

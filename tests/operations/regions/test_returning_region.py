@@ -93,6 +93,7 @@ def test_a_region_can_wait_for_an_operator_instead(nodes):
         for _ in range(2):
             with pytest.raises(Failed, match="ServiceUnavailable"):
                 increment(router, ask=call)
-        until("the operator gives it up", lambda: nodes.command(1, "region", "fail", WEST, "--without-majority"))
+        fail = ("region", "fail", WEST, "--without-majority")
+        until("the operator gives it up", lambda: nodes.command(1, *fail))
         assert increment(router) == 1
         assert currency(nodes, 1) == "current"

@@ -3,7 +3,7 @@
 use super::handover::{held, increment};
 use crate::cluster_tests::harness::accounts::{TABLES, balance, create, start, succeeds};
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, eventually, make_table, pause_replication, region_fault,
+    Cluster, answered, definition, eventually, pause_replication, region_fault,
 };
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{Fault, FaultKind, Traffic};
@@ -53,7 +53,13 @@ async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
     // The rule needs no stored format, so it also protects a cluster that is not finalized.
     let cluster = start(FeatureLevel(4), 2, 2, &TABLES[..1]).await;
     let (returning, survivor) = (cluster.node(1), cluster.node(2));
-    make_table(returning).await;
+    let create_regional =
+        async || returning.create_table("regional", definition(), Vec::new()).await;
+    eventually("a regional table serves", async || {
+        drop(create_regional().await);
+        returning.table("regional").is_some_and(|table| table.serves())
+    })
+    .await;
     write_while_isolated(&cluster).await;
     let expected = balance(&cluster, 2, TABLES[0], "a").await;
 
@@ -68,7 +74,7 @@ async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
     assert_eq!(status["currency"][0]["state"], "catching-up", "{status}");
     assert_eq!(status["currency"][0]["lacks"], json!(["region-2"]));
 
-    let regional = json!({"TableName": "t", "Item": {"pk": {"S": "k"}}});
+    let regional = json!({"TableName": "regional", "Item": {"pk": {"S": "k"}}});
     assert_eq!(held(&cluster, 1, &routed, &(Operation::PutItem, regional)).await, None);
     assert_eq!(balance(&cluster, 1, TABLES[0], "a").await, None, "a direct client is served");
     assert_eq!(currency(survivor), Currency::Current);
@@ -132,13 +138,34 @@ async fn background_writers_wait_until_an_operator_confirms_the_decision_of_one_
         primary.items.currency.check_background(table) == Err(Pause::CutOff("region-2".to_owned()))
     })
     .await;
+    fail_region_2(primary).await;
+    answered(async || primary.confirm_current(table).await).await;
+    cluster.stop().await;
+}
+
+async fn fail_region_2(node: &Node) {
     let fail = AdminCall::RegionFail {
         region: "region-2".to_owned(),
         override_epoch: None,
         force: false,
         without_majority: false,
     };
-    answered(async || primary.call(fail.clone()).await).await;
-    answered(async || primary.confirm_current(table).await).await;
+    answered(async || node.call(fail.clone()).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn background_writers_pause_while_a_majority_could_reactivate_a_lost_region() {
+    let cluster = start(FeatureLevel::LATEST, 3, 2, &TABLES[..1]).await;
+    let survivor = cluster.node(1);
+    let table = survivor.table(TABLES[0]).unwrap().id;
+    set_faults(&cluster, &[isolate(2)]);
+    eventually("the survivor notices", async || has_gap(survivor, "region-2")).await;
+    fail_region_2(survivor).await;
+    answered(async || survivor.confirm_current(table).await).await;
+    set_faults(&cluster, &[isolate(1)]);
+    eventually("the writers are paused", async || {
+        survivor.items.currency.check_background(table) == Err(Pause::CutOff("region-2".to_owned()))
+    })
+    .await;
     cluster.stop().await;
 }
