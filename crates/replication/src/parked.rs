@@ -186,7 +186,8 @@ impl Replication {
             return Ok(None);
         }
         let parked = self.parked_changes().await;
-        if !parked.iter().any(|it| it.table == table.table && it.origin == own) {
+        if !parked.iter().any(|it| it.table == table.table && it.origin == own && !it.is_due_soon())
+        {
             return Ok(None);
         }
         let allowed = global.feature_level().require(Feature::Fencing);
@@ -196,7 +197,7 @@ impl Replication {
         tracing::warn!(
             table = name,
             event = "deletion_forced",
-            "the removal of a replica was forced; its writes that are ahead of the clock are lost"
+            "the removal of a replica was forced; its writes that have not reached every other replica are lost"
         );
         Ok(Some(Dropped { table: name.to_owned(), status: TableState::Deleting }))
     }

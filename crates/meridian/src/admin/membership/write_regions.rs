@@ -8,6 +8,10 @@ use meridian_admin::types::{Failback, MoveRequest};
 use meridian_admin::{Body, calls};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, stderr, stdin, stdout};
+use std::time::Duration;
+
+/// A script can inherit a terminal that nobody watches.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct WriteRegionArgs {
@@ -59,7 +63,17 @@ async fn is_wanted(args: &WriteRegionArgs) -> anyhow::Result<bool> {
     if args.keep_write_regions || !is_interactive {
         return Ok(false);
     }
-    eprint!("Return them now? That holds their writes briefly. [y/N] ");
-    let reply = tokio::task::spawn_blocking(|| stdin().lines().next().transpose()).await??;
+    let limit = PROMPT_TIMEOUT.as_secs();
+    eprint!(
+        "Return them now? That holds their writes briefly. The default applies after {limit} s. [y/N] "
+    );
+    // The runtime would wait for a blocking task before the program exits.
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(stdin().lines().next().transpose()));
+    let Ok(reply) = tokio::time::timeout(PROMPT_TIMEOUT, receiver).await else {
+        eprintln!();
+        return Ok(false);
+    };
+    let reply = reply??;
     Ok(matches!(reply.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -13,8 +13,6 @@ use std::time::Duration;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A change is kept apart for no longer, even if the region cannot be listed.
 const RECENT_TIME_MAX: Duration = Duration::from_secs(60);
-/// For so long after a table has left a region, a `DeleteTable` may be a retry of the request that deleted it.
-pub(super) const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(in crate::router) struct Inventory {
@@ -32,8 +30,8 @@ struct Tables {
     details: Option<BTreeMap<String, Details>>,
     /// Tables that were created (true) or deleted through this router, and when. They override older lists.
     recent: BTreeMap<String, (bool, Duration)>,
-    /// The tables that have left the region within [`RETRY_TIME_MAX`], and when.
-    removed: BTreeMap<String, Duration>,
+    /// The tables that have left the region, for as long as another region has one of their name.
+    removed: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,12 +54,20 @@ impl Inventory {
         for (name, (exists, _)) in &tables.recent {
             set(&mut names, name, *exists);
         }
-        tables.removed.retain(|_, at| requested < *at + RETRY_TIME_MAX);
-        let removed = tables.names.difference(&names);
-        tables.removed.extend(removed.map(|name| (name.clone(), requested)));
+        tables.removed.extend(tables.names.difference(&names).cloned());
         self.is_changed |= tables.names != names;
         tables.names = names;
+        self.after_change();
+    }
+
+    fn after_change(&mut self) {
         self.has_others.get_mut().clear();
+        let removed = self.regions.values().flat_map(|tables| &tables.removed);
+        let gone = removed.filter(|name| self.holders(name).next().is_none());
+        let gone: BTreeSet<String> = gone.cloned().collect();
+        for Tables { names, removed, .. } in self.regions.values_mut() {
+            removed.retain(|name| !gone.contains(name) && !names.contains(name));
+        }
     }
 
     pub(super) fn described(&mut self, region: usize, details: BTreeMap<String, Details>) {
@@ -92,9 +98,8 @@ impl Inventory {
         !self.has(region, table) && self.holders(table).next().is_some()
     }
 
-    pub(super) fn was_just_removed(&self, region: usize, table: &str, now: Duration) -> bool {
-        let removed = self.regions.get(&region).and_then(|tables| tables.removed.get(table));
-        removed.is_some_and(|at| now < *at + RETRY_TIME_MAX)
+    pub(super) fn was_removed(&self, region: usize, table: &str) -> bool {
+        self.regions.get(&region).is_some_and(|tables| tables.removed.contains(table))
     }
 
     /// Whether another region has a table that `region` lacks.
@@ -111,11 +116,10 @@ impl Inventory {
         tables.recent.retain(|_, (_, at)| now < *at + RECENT_TIME_MAX);
         tables.recent.insert(name.to_owned(), (exists, now));
         if !exists {
-            tables.removed.retain(|_, at| now < *at + RETRY_TIME_MAX);
-            tables.removed.insert(name.to_owned(), now);
+            tables.removed.insert(name.to_owned());
         }
         self.is_changed |= set(&mut tables.names, name, exists);
-        self.has_others.get_mut().clear();
+        self.after_change();
     }
 
     /// Whether an observed change is old enough to be checked against a new list.
@@ -172,13 +176,15 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_is_remembered_for_as_long_as_clients_retry() {
+    fn a_removal_is_remembered_while_another_region_has_the_table() {
         let (mut inventory, now) = (Inventory::default(), Duration::from_secs(10));
-        inventory.listed(0, names(&["gone", "kept"]), Duration::ZERO);
+        inventory.listed(0, names(&["gone", "kept"]), now);
+        inventory.listed(1, names(&["gone", "kept"]), now);
         inventory.listed(0, names(&["kept"]), now);
-        assert!(inventory.was_just_removed(0, "gone", now));
-        assert!(!inventory.was_just_removed(0, "kept", now));
-        assert!(!inventory.was_just_removed(0, "gone", now + RETRY_TIME_MAX));
+        inventory.listed(0, names(&["kept"]), 1_000 * now);
+        assert!(inventory.was_removed(0, "gone") && !inventory.was_removed(0, "kept"));
+        inventory.listed(1, names(&["kept"]), 1_000 * now);
+        assert!(!inventory.was_removed(0, "gone"));
     }
 
     #[test]

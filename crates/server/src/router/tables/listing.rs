@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 /// Most names of one response (AWS: ListTables).
 const NAMES_MAX: usize = 100;
+/// How long a response waits for new lists of the other regions.
+const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn complete(
     shared: &Shared,
@@ -28,8 +30,9 @@ pub(super) async fn complete(
     if served_elsewhere(shared, serving).is_empty() {
         return Ok(());
     }
-    // A table that the client has just deleted must not be listed.
-    await_checks(shared, shared.since_begin(), deadline).await?;
+    // A table that the client has just deleted should not be listed, but the last list of a slow region must suffice.
+    let deadline = deadline.min(Instant::now() + REFRESH_TIME_MAX);
+    drop(await_checks(shared, shared.since_begin(), deadline).await);
     let request = serde_json::from_slice(request).unwrap_or_default();
     let Ok(page) = serde_json::from_slice(response.body()) else { return Ok(()) };
     replace_body(response, &merged(&request, &page, &served_elsewhere(shared, serving)));

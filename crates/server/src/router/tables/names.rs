@@ -2,7 +2,6 @@
 //!
 //! Tested by `router/tests/table_names.rs`.
 
-use super::inventory::RETRY_TIME_MAX;
 use super::{Elsewhere, Lookup};
 use crate::router::Shared;
 use meridian_api::named_tables;
@@ -89,21 +88,21 @@ pub(super) fn check_forwarding(
     }
 }
 
-/// Refuses what may be the retry of a request that has deleted the table in a region which precedes `home`.
+/// Refuses what may repeat a request that has deleted the table in a region which precedes `home`. Clients repeat it until
+/// the table is not found.
 fn check_deletion(lookup: &Lookup<'_>, home: usize, table: &str) -> Result<(), ApiError> {
     let shared = lookup.shared;
     let now = shared.since_begin();
     let homes = shared.choice().homes(lookup.serving, now);
     let mut earlier = [lookup.serving].into_iter().chain(homes).take_while(|it| *it != home);
-    let Some(deleted) = earlier.find(|it| shared.tables().was_just_removed(*it, table, now)) else {
+    let Some(deleted) = earlier.find(|it| shared.tables().was_removed(*it, table)) else {
         return Ok(());
     };
-    Err(ApiError::ResourceInUse(format!(
-        "Table {table} was just deleted in region {}, and still exists in region {}. To delete it there too, repeat \
-         the request after {} s, or send it to that region.",
+    Err(ApiError::ResourceNotFound(format!(
+        "Table {table} has been deleted in region {}, and still exists in region {}. To delete it there too, send the \
+         request to that region.",
         shared.name(deleted),
-        shared.name(home),
-        RETRY_TIME_MAX.as_secs()
+        shared.name(home)
     )))
 }
 
