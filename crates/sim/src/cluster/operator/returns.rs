@@ -16,10 +16,11 @@ use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::router::{Disturbance, Effect, ROUTERS};
+use crate::cluster::workload::Workload;
+use crate::cluster::workload::basic::no_checks;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::counters::{count_of, increment};
 use crate::cluster::workload::tables::{self, RETURNING};
-use crate::cluster::workload::{Checks, Workload};
 use crate::cluster::world::World;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
@@ -52,7 +53,7 @@ pub const RETURNING_TABLE: Workload = Workload {
     weight: 2,
     set_up: |world| set_up(world).boxed(),
     // Its clients run only during an action.
-    run: |_| async { async {}.boxed() as Checks }.boxed(),
+    run: |_| std::future::ready(no_checks(())).boxed(),
 };
 
 async fn set_up(world: Arc<World>) {

@@ -101,7 +101,7 @@ pub const ROAMING_TABLE: Workload = Workload {
 };
 
 /// `properties::contents` checks the table.
-fn no_checks<T>(_: T) -> Checks {
+pub fn no_checks<T>(_: T) -> Checks {
     std::future::ready(()).boxed()
 }
 

@@ -1,7 +1,7 @@
 //! The tables of a run with their clients, which send DynamoDB requests to the nodes and check what they get back.
 
 pub mod accounts;
-mod basic;
+pub mod basic;
 pub mod client;
 pub mod cold_items;
 pub mod counters;

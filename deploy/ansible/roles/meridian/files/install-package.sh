@@ -33,6 +33,7 @@ case $version in
 "meridian 0.3."*) supported=2 ;;
 "meridian 0.4."*) supported=3 ;;
 "meridian 0.5."*) supported=4 ;;
+"meridian 0.6."*) supported=5 ;;
 *) supported=$feature_level ;;
 esac
 if [ "$feature_level" -gt "$supported" ]; then
