@@ -31,7 +31,8 @@ const BUDGETS: [(&str, Counts); 3] = [
 ];
 
 const PARTITIONS: u32 = 8;
-const REQUESTS: u32 = 200;
+/// The requests must span seconds, or their counts depend on which periodic tasks run meanwhile.
+const REQUESTS: u32 = 1_000;
 const IDLE_SECONDS: u32 = 5;
 
 type Counts = [f64; COUNTS.len()];
