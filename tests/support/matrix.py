@@ -449,6 +449,8 @@ destinations.kinesis = {{ kind = "kinesis", url = "{url}", streams = ["arn:aws:k
         findings = {
             (one["table"], one["kind"]) for status in statuses for one in status.get("table_findings", [])
         }
+        # The tests leave the write region where an outage has moved it, and the status reports that.
+        findings.discard(("pair", "DisplacedWriteRegion"))
         if len(self.replicas["pair"]) == 1:
             assert findings == {("pair", "SuspendedRpoLimit")}
             return
