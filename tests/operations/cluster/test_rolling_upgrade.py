@@ -101,7 +101,10 @@ class Backfill:
         replicas = insist(self.endpoint, "DescribeTable", {"TableName": self.TABLE})["Table"]["Replicas"]
         return next(one["ReplicaStatus"] for one in replicas if one["RegionName"] == REGIONS[1])
 
-    def check_refusal(self):
+    def check_refusal(self, program):
+        """Below feature level 4, the replica does not forward requests to its source."""
+        if json.loads(admin(program, self.tools, "status").stdout)["feature_level"] >= 4:
+            return
         with pytest.raises(Failed, match="503.*backfilled"):
             has(self.replica, self.TABLE, "item-0")
 
@@ -146,7 +149,7 @@ def test_rolling_upgrade(released, program, folder):
                     if backfill:
                         backfill.go_on(endpoint)
         if backfill:
-            backfill.check_refusal()
+            backfill.check_refusal(new)
         with under_load("finalized") as load:
             finalized = admin(new, tools, "upgrade", "finalize")
             expect(finalized.returncode == 0 and json.loads(finalized.stdout)["raised"], finalized)
